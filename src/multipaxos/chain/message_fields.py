@@ -23,6 +23,7 @@ INTEGER_MAX = 2**53 - 1
 NUMBER_MAX = 10**9
 """The highest proposal number: eleven days of a thousand rounds a second on one link."""
 CLIENT_LENGTH_MAX = 40
+# The client id of our Redis proxy has a prefix that no other client may use.
 CLIENT_PATTERN = rf"\A{PROXY_CLIENT_PREFIX}?[A-Za-z0-9_.:-]{{1,{CLIENT_LENGTH_MAX}}}\Z"
 
 SCALARS = (bool, int, float, str)
@@ -148,7 +149,7 @@ def _matches_type(value: Any, hint: Any) -> bool:  # noqa: PLR0911 - one case pe
 def _is_valid_id(value: object) -> bool:
     """Return whether *value* is within its limits, if it is a proposal's or a request's id."""
     match value:
-        case ProposalID(number, uid) if value != LOWEST:
+        case ProposalID(number, uid) if value != LOWEST:  # LOWEST means "no proposal".
             return 1 <= number <= NUMBER_MAX and bool(re.match(UID_PATTERN, uid))
         case RequestID(client, sequence):
             return 0 <= sequence <= INTEGER_MAX and bool(re.match(CLIENT_PATTERN, client))

@@ -1,4 +1,4 @@
-"""``multipaxos client``: propose a value."""
+"""``multipaxos client``: propose a value to a cluster that replicates one value, without keys."""
 
 from pathlib import Path
 
@@ -46,7 +46,7 @@ def client(
     """
     config = client_config(config_path)
     require_server(config, uid)
-    targets = Targets.from_config(config, timeout_seconds, uid)
+    targets = Targets.from_config(config, timeout_seconds, uid)  # The servers to contact.
     if "\0" in value:
         raise BadInputError("The value contains a NUL character.")
     check_arguments(targets, value)
@@ -63,7 +63,7 @@ def client(
         raise CommandFailedError(
             f"Server {uid} cannot be reached: {error}. Nothing was sent."
         ) from error
-    except OtherServerError as error:
+    except OtherServerError as error:  # A server other than *uid* answers at the address.
         raise BadInputError(f"{error}. Nothing was written.") from error
     except ClientError as error:
         raise CommandFailedError(f"Server {uid}: {error}.") from error
@@ -75,7 +75,7 @@ def client(
             )
         case Refused(reason=reason):
             raise CommandFailedError(f"refused: {reason}")
-        case _ if not hasattr(outcome, "link"):
+        case _ if not hasattr(outcome, "link"):  # Neither refused nor known to be chosen.
             raise CommandFailedError(
                 f"unknown: {outcome.reason}. The value may be chosen already, may be chosen "
                 "later, or never; 'multipaxos get' reads the current one."

@@ -20,7 +20,7 @@ Reading order:
    ``sessions.request_state``, ``servers``, ``watching`` and ``sessions.reconfiguration``.
 3. The I/O layer, ``transport``: an interface, with a blocking and an asyncio implementation.
 4. Support for many concurrent callers: ``sessions.pool`` and ``multiplexing``.
-5. Typed dicts and atomic functions: ``mapping``, ``codecs`` and ``atomic``.
+5. Typed dicts, and functions that run as transactions: ``mapping``, ``codecs`` and ``atomic``.
 
 The module ``client`` has a simpler client without retries, which the command line uses.
 

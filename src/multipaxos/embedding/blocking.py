@@ -1,4 +1,8 @@
-"""An embedded server for programs without an event loop. It runs in a thread of its own."""
+"""
+A server embedded in a program without an event loop. It runs in a thread of its own.
+
+``ReplicatedValue`` is the asynchronous embedded server. A server *halts* if it stops by itself.
+"""
 
 import asyncio
 import threading
@@ -189,7 +193,7 @@ class _BootTimeLoop(asyncio.SelectorEventLoop):
 
     @override
     def time(self) -> float:
-        return boot_seconds()
+        return boot_seconds()  # The system's monotonic clock.
 
 
 class _LoopThread:
@@ -231,7 +235,7 @@ class _LoopThread:
             self.is_open = False
             self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
-        close_reactors()
+        close_reactors()  # Release the Twisted reactor that ran on the loop.
 
     def after_fork(self) -> None:
         self.is_open = False

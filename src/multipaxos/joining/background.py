@@ -1,5 +1,7 @@
 """
-The background process in which ``join`` runs a server or a Redis proxy beside an application.
+The background process that runs a server or our Redis proxy beside an application.
+
+The application starts it through our library function ``join``.
 
 Usage: ``python -m multipaxos.joining.background DIRECTORY [proxy]``.
 
@@ -63,7 +65,11 @@ def _run_server(directory: Path, launch_config: dict[str, Any]) -> int:
     fingerprint = launch_config["fingerprint"]
     failure = read_status(directory).failure
     status = ServerStatus(
-        fingerprint, "is starting", failure, has_ended=False, network=network_namespace_id()
+        fingerprint,
+        trouble="is starting",
+        failure=failure,
+        has_ended=False,
+        network=network_namespace_id(),
     )
     write_status(directory, status)
     in_use_byte = FIRST_IN_USE_BYTE + fingerprint

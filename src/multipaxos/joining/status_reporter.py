@@ -1,5 +1,5 @@
 """
-Reports the health of the background server that ``join`` runs for an application.
+Reports the health of the background server that an application starts with ``multipaxos.join``.
 
 The application reads the status file, and the operator reads the log. The reporter also compares
 the entries of the application's peer list with the charter (the cluster's members and replicated
@@ -119,6 +119,7 @@ class ReplicaStatusReporter:
         if self._poll_count % POLLS_PER_REMINDER == FIRST_REMINDER_POLLS:
             for text in filter(None, (problem, *self._operator_hints(server))):
                 server.log.warning_event("reminder", text)
+        # The chain id is empty until the server knows its cluster.
         is_member = server.replica.chain_id and not server.replica.is_outsider
         if is_member or self._local_entry in self._entries:
             self._polls_while_unneeded = 0
@@ -141,7 +142,8 @@ class ReplicaStatusReporter:
                 f"the list of replicas differs from the members, {', '.join(membership.voters)}. "
                 f"If the list is right, run {', then '.join(commands)}"
             )
-        if membership.rules.machine_version < server.replica.newest_machine.version:
+        replicated_settings = membership.rules
+        if replicated_settings.machine_version < server.replica.newest_machine.version:
             yield self._with_config_option(
                 "keeps the cluster at its old version, so that the program can be rolled back. "
                 "When that is no longer needed, run 'multipaxos upgrade finish'"

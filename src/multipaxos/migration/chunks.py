@@ -1,5 +1,5 @@
 """
-How a migration reads, writes and compares strings, lists, sets, hashes and sorted sets.
+Reads, writes and compares values for a migration between two Redis-compatible stores.
 
 A value may be too large for one request, so it is handled as a sequence of chunks. Each chunk knows
 the commands that write it, and the command that checks whether a key already has it.

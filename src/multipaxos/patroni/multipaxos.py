@@ -60,7 +60,7 @@ class Multipaxos(dcs.AbstractDCS):
             section = read_section(config)
             retry_seconds = config.get("retry_timeout") or RETRY_SECONDS
             self._connection = Connection(section.connect, retry_seconds)
-            if self._ctl:
+            if self._ctl:  # This process is patronictl.
                 # Test the connection now: only here does patronictl print an error as a message.
                 with self._connection.call() as (store, time_left):
                     store.exists(self.leader_path, timeout_seconds=time_left())
@@ -109,6 +109,7 @@ class Multipaxos(dcs.AbstractDCS):
 
     @override
     def _mpp_cluster_loader(self, path: str) -> dict[int, dcs.Cluster]:
+        """Load each group of a sharded (massively parallel, MPP) cluster, such as Citus."""
         groups: dict[int, dict[str, Version]] = defaultdict(dict)
         for key, version in self._read(path).items():
             group, _, name = key.partition("/")
@@ -184,7 +185,11 @@ class Multipaxos(dcs.AbstractDCS):
         return bool(self._write({self.leader_path: self._name}, ("DEL", self.leader_path)))
 
     def _write_leader_key(self, *alternatives: Mapping[str, str | None]) -> bool:
-        """Write the leader key if any of the conditions holds; return whether it was written."""
+        """
+        Write the leader key if any of the *alternatives* holds; return whether it was written.
+
+        Each alternative maps keys to their expected values; None means that the key is absent.
+        """
         ttl = self._ttl
         started_at = self._connection.clock()
         write = ("SET", self.leader_path, self._name, "EX", ttl)
@@ -347,6 +352,7 @@ class Multipaxos(dcs.AbstractDCS):
             return bool(change.value != self._name)
         if change.key in (self.status_path, self.sync_path):
             return self._connection.leader_key_expires_at < self._connection.clock()
+        # ``missed`` marks a gap in the watch, in which any key may have changed.
         return change.missed or change.key == self.config_path
 
 
@@ -362,8 +368,8 @@ def _start_server(section: DcsSettings) -> Any:
         section.uid,
         section.config,
         directory=section.directory,
-        master=True,
-        restarts=True,
+        master=True,  # The multipaxos servers elect a master.
+        restarts=True,  # Start again after a failure, unless it needs an operator.
         on_halt=lambda reason: _log.error("this Patroni's multipaxos server stopped: %s", reason),
     )
     server.start()

@@ -1,5 +1,5 @@
 """
-Chooses the server that a proxy uses, and retries each call until it completes or times out.
+Chooses the server that our Redis proxy uses, and retries each call until it completes or times out.
 
 A *call* is a message to a server that needs an answer. The calls that submit a command to the
 cluster are called *requests*. A *notification* is a message that gets no answer.
@@ -53,7 +53,7 @@ The rule does not apply to requests (calls that submit a command).
 IN_FLIGHT_BYTES_MAX = 4 * 2**20
 """The limit on the total size of the requests in flight. Further requests wait in a queue."""
 SCRIPT_BLOCKED_BYTES_MAX = 64 * 2**20
-"""Up to this total size, the requests that wait for a slow script do not count as in flight."""
+"""Up to this total size, the requests that wait for a slow Lua script do not count as in flight."""
 SCRIPT_BLOCKED_POLL_SECONDS = 0.02
 """The delay of the next ping after a server reports requests blocked by a script, to find more."""
 BLOCKING_CALLS_PER_PING = 128
@@ -62,6 +62,7 @@ The maximum number of calls for blocked clients (as in BLPOP) that are sent to a
 pings. Thousands at once would stall the server.
 """
 RESTORED = Unknown(reason="the cluster was restored or recovered meanwhile")
+"""The outcome of calls in flight during a restore, or a forced recovery after quorum loss."""
 
 
 @dataclass(slots=True, eq=False)
@@ -323,6 +324,7 @@ class Upstream:
                 call.deadline = inf
         if was_down or self._unsent_blocking:
             self.flush_soon()
+        # ``held`` lists the numbers of the calls that a slow script blocks at the server.
         if best is not None and best.status is not None and best.status.held:
             self._mark_blocked_by_script(best.status.held)
         self._on_change()
@@ -395,7 +397,7 @@ class Upstream:
         outcome = answer.outcome()
         if call is None or self.current is None:
             return
-        if isinstance(outcome, Chosen):
+        if isinstance(outcome, Chosen):  # The call has succeeded, as of ``outcome.link``.
             self._environment.servers.progress.observe(outcome.link + 1, self.current.server)
             # If this call was refused before, its success shows that the server takes requests
             # again. So retry the next refused call now, without waiting for the timer.

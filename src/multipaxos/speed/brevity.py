@@ -2,7 +2,8 @@
 A strategy (a mixin of the replica) that makes the proposer the distinguished learner.
 
 A *plain* peer runs textbook Paxos without this optimization, and still gets full acceptances.
-Names such as OneValuePerNumber refer to the protocol's invariants.
+Names such as OneValuePerNumber refer to the protocol's invariants. MASTERS_NUMBER is the proposal
+number reserved for the master. An ``Update`` is a client's request.
 """
 
 from collections.abc import Collection, Iterable
@@ -49,6 +50,7 @@ class DistinguishedLearner(SpeedHooks):
     master's reads wait for the links in flight (Linearizable).
     """
 
+    # "brevity" is its name in the configuration. It is only for servers that elect a master.
     strategy = Strategy("brevity", is_plain=False, for_masters=True)
 
     def __init__(self, **arguments: Any) -> None:
@@ -84,7 +86,7 @@ class DistinguishedLearner(SpeedHooks):
                 self.send(uid, replace(accepted, value=None))
         self.send_vote_to_learners(accepted)
         if self._deferred_master_vote is not None:
-            self.take_later(self._deferred_master_vote)
+            self.take_later(self._deferred_master_vote)  # Handle it before this event ends.
             self._deferred_master_vote = None
 
     def send_vote_to_learners(self, accepted: Accepted) -> None:
@@ -130,6 +132,7 @@ class DistinguishedLearner(SpeedHooks):
 
     @override
     def take_hint(self, envelope: Envelope) -> None:
+        """Learn the current link from the decision that is piggybacked on *envelope*."""
         super().take_hint(envelope)
         accepted = self.paxos.state
         if (
@@ -237,8 +240,8 @@ class DistinguishedLearner(SpeedHooks):
 
     def _notify_of_decision(self, uids: Iterable[PeerID]) -> None:
         for uid in uids:
-            # A plain peer counts acceptances itself. If it is ahead, it would mistake a Sync for a
-            # catch-up request.
+            # A Sync reports this server's position, and the first link on which it may vote. A
+            # plain peer counts acceptances itself, and if ahead would see a catch-up request.
             if not self.speaks_plainly(uid):
                 self.send(uid, Sync(votes_from=self.votes_from))
 

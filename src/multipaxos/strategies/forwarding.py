@@ -1,4 +1,8 @@
-"""A strategy (a mixin of the replica) that forwards updates (client requests) to the leader."""
+"""
+A strategy (a mixin of the replica) that forwards updates (client requests) to the leader.
+
+The leader is the master or, while there is none, a designated proposer without a lease.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -65,7 +69,7 @@ class Forwarding(BaseReplicatedValue):
 
     @override
     def is_steady(self) -> bool:
-        # The fast path does not report outcomes to the servers whose updates were relayed.
+        # True permits the fast path, which does not report the outcomes of relayed updates.
         return not self._relayed_from and super().is_steady()
 
     @override
@@ -109,13 +113,14 @@ class Forwarding(BaseReplicatedValue):
     def _report_held_updates(
         self, receivers: Sequence[PeerID], request_ids: Sequence[RequestID]
     ) -> None:
-        # Held is understood only by releases whose state machine has the uniform cost limit.
+        # The cost limit serves only as a version test: earlier releases do not understand Held.
         if request_ids and self.leader() == self.uid and has_uniform_cost_limit(self.machine):
             for uid in receivers:
                 self.send(uid, Held(request_ids=tuple(request_ids)))
 
     @override
     def receive_answered(self, message: Answered) -> None:
+        """Pass the leader's answer on to the server whose request was relayed."""
         super().receive_answered(message)
         origin = self._relayed_from.pop(message.request_id, None)
         if origin is not None and self.lists(origin):  # Only members may get data.
@@ -230,6 +235,7 @@ class Forwarding(BaseReplicatedValue):
             text = "request {request_id} goes to {master}"
             self.note(EventKind.FORWARDED, text, request_id=update.request_id, master=leader)
         if updates:
+            # ways_to() returns the next hops: the leader itself, or peers that relay to it.
             self._send_updates(self.ways_to(leader), updates)
         if self.queue and self._oldest_waiting is None:
             self._oldest_waiting = next(iter(self.queue))

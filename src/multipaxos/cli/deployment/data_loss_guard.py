@@ -1,9 +1,10 @@
 """
 Keeps ``multipaxos install`` from replacing an existing cluster with an empty one.
 
-A cluster keeps its *origin*, the first part of its chain id, through every restore and recovery.
-Servers that all start without data bootstrap a cluster with a new origin, and look healthy. This
-happens after a failed restore, so the deployment folder ("set-up" in messages) records the origin.
+A cluster keeps its *origin*, the first part of its chain id, through every restore from a backup
+and every forced recovery after quorum loss. Servers that all start without data bootstrap a cluster
+with a new origin, and look healthy. This happens after a failed restore, so the deployment folder
+("set-up" in messages) records the origin.
 """
 
 from multipaxos.chain.successor_chains import origin_of
@@ -27,7 +28,8 @@ def why_not_to_start(hosts: Hosts, responses: StatusResponses) -> str:
     empty = [uid for uid, code in codes.items() if code in (EXIT_NEVER_HAD_DATA, EXIT_LOST_DATA)]
     # Release 0.9.0 recorded no origin, but its hosts record that they have run a server.
     had_cluster = hosts.deployment.origin or EXIT_LOST_DATA in codes.values()
-    if not had_cluster or 0 in codes.values():
+    any_host_has_data = 0 in codes.values()
+    if not had_cluster or any_host_has_data:
         return ""
     if not empty:
         return "no host has reported whether it has data. Fix the cause above, and repeat this."
@@ -52,13 +54,14 @@ def record_cluster(
     """Record in *deployment* the origin and members that the current chain's servers report."""
     empty_servers = [] if allows_empty_cluster else _servers_of_empty_cluster(deployment, responses)
     for uid, status in successful_statuses(responses).items():
-        if status["phase"] != "serving" or "given_up_for" in status or uid in empty_servers:
+        is_superseded = "given_up_for" in status  # By a restored or recovered chain.
+        if status["phase"] != "serving" or is_superseded or uid in empty_servers:
             continue
         origin = origin_of(status["chain"])
         deployment.record_origin(origin)
-        peers = [member.get("peer") for member in status.get("members") or ()]
-        if peers and all(peers):
-            deployment.record_members(origin, peers)
+        peer_addresses = [member.get("peer") for member in status.get("members") or ()]
+        if peer_addresses and all(peer_addresses):
+            deployment.record_members(origin, peer_addresses)
 
 
 def _servers_of_empty_cluster(deployment: Deployment, responses: StatusResponses) -> list[str]:

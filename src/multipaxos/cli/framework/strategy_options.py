@@ -2,7 +2,8 @@
 ``--with``, ``--without`` and ``--plain``: choose the strategies of the servers.
 
 A strategy is a mixin that adds one feature to the protocol. ``SHORTCUTS`` is the name of the group
-that ``--plain`` leaves out: optimizations and operational features.
+that ``--plain`` leaves out: optimizations, leadership transfer, forced recovery after quorum loss,
+upgrades, and the check that the servers' states have not diverged.
 """
 
 from collections.abc import Iterator, Sequence
@@ -74,8 +75,13 @@ def strategy_options(command: F) -> F:
 def check_strategies(
     *, master: bool, without: Sequence[str], extra: Sequence[str]
 ) -> tuple[str, ...]:
-    """Return the strategies that these options select; refuse impossible combinations."""
+    """
+    Return the strategies that these options select; refuse impossible combinations.
+
+    *master* says whether the servers elect a master, and *extra* holds the values of ``--with``.
+    """
     for name in without:
+        # The names of strategies that only earlier releases had are accepted, and have no effect.
         if name not in (*STRATEGIES, *REMOVED_STRATEGIES, SHORTCUTS):
             not_removable = (*INDISPENSABLE, *OPT_IN)
             removable = ", ".join(

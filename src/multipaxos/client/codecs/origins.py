@@ -1,5 +1,5 @@
 """
-Describes an object's *origin*: the stored JSON from which a ``ReplicatedDict`` decoded it.
+Describes an object's *origin*: the stored JSON from which the client's typed dict decoded it.
 
 That JSON may have *unknown fields*, which the object's class does not declare, and which a later
 write must preserve. Here a *tree* is parsed JSON, and a *record* is an object with declared fields,
@@ -74,7 +74,12 @@ class StoredOrigin:
         """Name an unknown field for an error message."""
         owner = next(self.field_owners())
         path = *owner.path, next(iter(owner.unknown_fields))
-        steps = (f"[{step}]" if isinstance(step, int) else f".{step}" for step in path)
+        steps = []
+        for step in path:
+            if isinstance(step, int):
+                steps.append(f"[{step}]")
+            else:
+                steps.append(f".{step}")
         return f"`${''.join(steps)}`"
 
 

@@ -54,7 +54,8 @@ NEVER_BATCHED = PIPELINE_NAMES | SLOW_OR_RETURNING_OLD_VALUE | {MULTIPAXOS}
 The commands that are never batched.
 
 There are three kinds: those that servers refuse in a batch, those that may be slow, and writes that
-return the old value, such as GETSET.
+return the old value, such as GETSET. The first kind includes pipelines, and MULTIPAXOS, whose
+subcommands are our extensions to Redis.
 
 The last kind is excluded because of retries. Servers store a request's result in order to answer a
 retry, but only up to a size limit. An old value could push a batch's result over that limit, and a
@@ -234,8 +235,9 @@ def _batch_command(calls: Sequence[QueuedCall]) -> RawCommand:
 
 
 def pack_batch(commands: Sequence[RawCommand]) -> RawCommand:
-    """Return a request that runs *commands* at one moment, with a result for each."""
+    """Return a request that runs *commands* with nothing in between, and has a result for each."""
     wants_bytes = all(map(has_bytes, commands))
+    # JSON cannot hold arbitrary bytes: use base64, or else escape the bytes that are not UTF-8.
     encode_argument = value_from_bytes if wants_bytes else escapes.text_of
     encoded_commands = [
         (name.upper(), *map(encode_argument, map(strings_to_bytes, rest)))

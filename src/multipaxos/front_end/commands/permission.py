@@ -38,7 +38,7 @@ from multipaxos.front_end.commands.script_protocol import ScriptCall
 from multipaxos.front_end.rights import ALL_RIGHTS, EVERY_KEY, PREFIX_EXTRACTORS, Rights
 from multipaxos.machines import pipelines
 from multipaxos.machines.keyspace.databases import qualify_key
-from multipaxos.machines.state_machine import StateMachine
+from multipaxos.machines.state_machine import Command, StateMachine
 
 USER_ID_PREFIX = "user:"
 """The prefix that marks a client id as belonging to a user other than the default user."""
@@ -64,11 +64,13 @@ def authorize(  # noqa: C901 - a case for each action
         case WatchKeys(keys=keys):
             raise_if_refused(rights.refusal_of_stored_keys(keys, reads=True))
         case StreamChanges(key=str(key)):
+            # A key is stored with a prefix that identifies its database.
             stored_key = qualify_key(action.database, key)
             raise_if_refused(rights.refusal_of_stored_keys([stored_key], reads=True))
         case StreamChanges(prefix=prefix):
             raise_if_refused(rights.refusal_of_databases([action.database]))
             raise_if_refused(rights.refusal_of_prefix(prefix, reads=True))
+            # A change that is not tied to one key is shown only to users who may read all keys.
             return replace(action, hides_keyless_changes=EVERY_KEY not in rights.read)
         case RunScript(step=step):
             # Only the declared keys are checked here. Each command that the script calls is checked
@@ -90,8 +92,8 @@ def authorize(  # noqa: C901 - a case for each action
             | ServeProxyMessages()
             | InterpretInThread()
         ):
-            # These name no keys. The contents of a transaction or of a proxy's messages are checked
-            # separately.
+            # These name no keys. The contents of a transaction, or of the messages from our Redis
+            # proxy, are checked separately.
             pass
         case _:
             assert_never(action)
@@ -118,12 +120,15 @@ def _authorize_proposal(propose: Propose, rights: Rights, machine: StateMachine)
         # each forbidden command by a placeholder that fails. The library then resends the forbidden
         # command in a separate request, and gets the permission error.
         placeholder = pipelines.PLACEHOLDER_COMMAND
-        allowed = [
-            placeholder if rights.refusal(batched_command, machine) else batched_command
-            for batched_command in pipelines.unpack(command)
-        ]
+        allowed: list[Command] = []
+        for batched_command in pipelines.unpack(command):
+            if rights.refusal(batched_command, machine):
+                allowed.append(placeholder)
+            else:
+                allowed.append(batched_command)
         # A custom state machine may have a real command with the placeholder's name.
-        if {*allowed} != {placeholder} and placeholder[0] not in machine.forms:
+        command_signatures = machine.forms
+        if {*allowed} != {placeholder} and placeholder[0] not in command_signatures:
             command = pipelines.pack(allowed, reads=False)
             refusal = None
     raise_if_refused(refusal)

@@ -33,7 +33,10 @@ from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.escapes import decode_with_backslashes
 
 ADMIN_COMMANDS = FLUSH_COMMANDS | {MULTIPAXOS}
-"""The replicated commands that are logged as administrative, such as FLUSHDB."""
+"""
+The replicated commands that are logged as administrative: FLUSHDB and the like, and MULTIPAXOS, our
+own command that changes the cluster's members and settings.
+"""
 MAY_HOLD_ADMIN_COMMANDS = ADMIN_COMMANDS | PIPELINE_NAMES
 """
 A request can contain an administrative command only if it begins with one of these names: the
@@ -110,7 +113,8 @@ class AuditLog:
         """
         Add the writes in *request* to the audit log.
 
-        If that takes long, it is continued in later event loop iterations.
+        *outcome* is Chosen (committed), Refused or unknown. If writing takes long, it is continued
+        in later event loop iterations.
         """
         lines = self._request_lines(client_state, request, outcome)
         self.write_in_order(client_state, self._write(lines))
@@ -197,11 +201,12 @@ class AuditLog:
         if isinstance(outcome, Chosen) and _is_aborted_transaction(request, outcome):
             return
         machine = self._machine
+        command_signatures = machine.forms
         writes: list[Command] = []
         for command in commands_of(request):
             if command[0] == MULTIPAXOS:
                 writes.append((" ".join(command[:3]),))
-            elif command[0] in machine.forms and not machine.is_read(command):
+            elif command[0] in command_signatures and not machine.is_read(command):
                 stored_keys = keys_or_channel(machine, command)
                 _, database = split_database(command)
                 writes += audit_entries(command[0], stored_keys, database)
@@ -214,6 +219,7 @@ class AuditLog:
         if not writes or isinstance(outcome, Refused):
             return
         time = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        link = outcome.link if isinstance(outcome, Chosen) else None
         for (name, *keys), database in map(split_database, writes):
             for index, key in enumerate(keys):
                 keys[index] = decode_with_backslashes(bytes_of(key))
@@ -226,7 +232,7 @@ class AuditLog:
                 "command": name,
                 "database": database,
                 "keys": keys,
-                "link": outcome.link if isinstance(outcome, Chosen) else None,
+                "link": link,
             }
             yield f"{json.dumps(line)}\n".encode()
 

@@ -1,8 +1,9 @@
 """
 Submits a connection's requests to the back end, one at a time, so that replies stay in order.
 
-The back end is the server or proxy that submits requests to the cluster. Each command arrives as a
-``Propose`` action. A request's outcome is ``Chosen`` (it has a result), ``Refused`` or ``Unknown``.
+The back end is the server, or our Redis proxy, that submits requests to the cluster. Each command
+arrives as a ``Propose`` action. A request's outcome is ``Chosen`` (it has a result), ``Refused`` or
+``Unknown``.
 """
 
 from collections.abc import Callable, Generator, Sequence
@@ -77,7 +78,7 @@ class RequestSubmitter:
         on_error: Callable[[Exception], None],
     ) -> None:
         """
-        Submit the requests from *request_input*.
+        Submit the requests from *request_input*. *port* is the state that all connections share.
 
         *on_reply* gets each reply. *on_error* gets any exception that is raised while an outcome is
         turned into a reply.
@@ -136,7 +137,8 @@ class RequestSubmitter:
 
     def submit(self, command: Command, build_reply: ReplyBuilder) -> None:
         """Submit *command*. When its outcome arrives, send the client ``build_reply(outcome)``."""
-        self._submit(command, [Propose(None, command, None)], build_reply)
+        actions = [Propose(request_id=None, command=command, encoding=None)]
+        self._submit(command, actions, build_reply)
 
     def submit_script(self, pending_script: PendingScript, build_reply: ReplyBuilder) -> None:
         """Submit *pending_script*. When it has ended, send the client ``build_reply(outcome)``."""
@@ -162,7 +164,8 @@ class RequestSubmitter:
             self._withdraw(pending)
             commands = pipelines.commands_of(pending.command)
             is_read = all(map(self.port.command_config.machine.is_read, commands))
-            self._on_outcome(Refused(reason=reason) if is_read else Unknown(reason=reason))
+            outcome = Refused(reason=reason) if is_read else Unknown(reason=reason)
+            self._on_outcome(outcome)
 
     def abandon_request(self) -> None:
         """Stop waiting. A request that was already sent to other servers may still take effect."""
@@ -214,7 +217,7 @@ class RequestSubmitter:
                 request_id,
                 command,
                 self._on_outcome,
-                since=earliest_link,
+                since=earliest_link,  # No link before it can hold a previous attempt.
                 is_divisible=len(actions) > 1,
             )
 

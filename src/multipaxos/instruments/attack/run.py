@@ -1,5 +1,7 @@
 """
-One test run of ``multipaxos attack``: a phase with faults, then a fault-free check of progress.
+One run of ``multipaxos attack``, which tests a user's own consensus program, as Maelstrom does.
+
+A run has a phase with faults, and then a fault-free check of progress.
 
 The faults are generated from a seed, or replayed from recorded steps. Replay needs lockstep mode,
 in which the nodes handle one event at a time, in virtual time.

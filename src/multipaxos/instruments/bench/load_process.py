@@ -1,8 +1,9 @@
 """
 A benchmark's load generator process: ``python -m multipaxos.instruments.bench.load_process``.
 
-It reads a plan from standard input as one line of JSON, connects, and reports ``ready``. A second
-line starts the load. It then reports its progress and its result as JSON lines.
+It reads a ``LoadPlan``, which says what load to generate, from standard input as one line of JSON.
+It then connects, and reports ``ready``. A second line starts the load, whose progress and result it
+reports as JSON lines.
 """
 
 import json

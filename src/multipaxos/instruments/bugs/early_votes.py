@@ -2,13 +2,12 @@
 Deliberate bugs in pipelining: each class drops one rule of early votes.
 
 The master proposes a window of links before their predecessors are decided. A vote on such a link
-is an early vote. It is valid on the condition that the previous link is decided as proposed.
+is an early vote. It is valid on the condition that the previous link is decided as proposed. Early
+votes use proposal number 1, which is reserved for the master. A tag identifies a link's value.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it ("focus": fault
-profile; "founded": already bootstrapped). *bounds* limits the explorer, our model checker
-("firings": timer expirations; "swaps": conditional writes). *shortest* gives, per invariant, the
-shortest counterexample's steps and the states searched. ONE_READER means that at most one server
-relies on a lease. Class docstrings are shown to users; "Met" says where the mistake occurs in
+Each decorator registers a bug. *plan* holds simulator arguments that expose it, and *bounds* limits
+our model checker. *shortest* gives, per invariant, the shortest counterexample's steps and the
+states searched. Class docstrings are shown to users; "Met" says where the mistake occurs in
 practice.
 """
 
@@ -25,8 +24,8 @@ from multipaxos.instruments.bugs.bug import bug
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
     LINEARIZABLE,
-    NOTHING_ENDS_EARLY,
-    ONE_READER,
+    NOTHING_ENDS_EARLY,  # No TTL expires too soon.
+    ONE_READER,  # At most one server relies on a lease.
     ONE_VALUE_PER_NUMBER,
     PROMISE_KEPT,
     RESOLVED_MEANS_CHOSEN,
@@ -36,21 +35,27 @@ from multipaxos.instruments.invariants.names import (
 from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly, Pipelining
 
 _PIPELINING_PLAN = {
-    "extra": ("pipelining",),
-    "without": ("heartbeats",),  # So that renewals are links in the window.
-    "focus": "windows",
-    "founded": True,
+    "extra": ("pipelining",),  # The protocol features to add.
+    "without": ("heartbeats",),  # So that lease renewals are links in the window.
+    "focus": "windows",  # The fault profile.
+    "founded": True,  # The cluster is already bootstrapped.
     "seconds": 1.5,
-    "rate": 80.0,
+    "rate": 80.0,  # Requests per second.
     "clients": 6,
 }
-_TWO_LINKS_IN_FLIGHT = {"elected": 1, "links": 3, "writes": 1, "swaps": 1, "firings": 0}
+_TWO_LINKS_IN_FLIGHT = {
+    "elected": 1,  # Start with a master.
+    "links": 3,
+    "writes": 1,
+    "swaps": 1,  # Conditional writes.
+    "firings": 0,  # Timer expirations.
+}
 _pipelining_bug = partial(
     bug,
     master=True,
     plan=_PIPELINING_PLAN,
     bounds=_TWO_LINKS_IN_FLIGHT,
-    unexplored=("group-commit",),
+    unexplored=("group-commit",),  # It would hide the bugs from the model checker.
 )
 _pipelining_failover_bug = partial(
     bug,
@@ -111,6 +116,7 @@ class ForgetsEarlyVotes(Pipelining):
 @_pipelining_failover_bug(
     "early-vote-skipped",
     breaks=(VALUE_IS_SAFE, AGREEMENT),
+    # Without "replay" of missed links, servers catch up by snapshot.
     plan={**_PIPELINING_PLAN, "without": ("heartbeats", "replay")},
 )
 class ForgetsEarlyVotesInCatchUp(Pipelining):
@@ -204,7 +210,7 @@ class AcceptsLateRequestsDespitePromise(Pipelining):
 
     @override
     def receive_late(self, message: Accept) -> None:
-        if self.paxos.state.accepted_id == LOWEST:
+        if self.paxos.state.accepted_id == LOWEST:  # Nothing is accepted yet.
             # Erase the promise, so that the check in super() finds nothing to refuse.
             self.paxos.state = replace(self.paxos.state, promised_id=LOWEST)
         super().receive_late(message)

@@ -1,4 +1,8 @@
-"""``multipaxos course``: write a student's starter files, or grade a class's submissions."""
+"""
+``multipaxos course``: write a student's starter files, or grade a class's submissions.
+
+Students build a Paxos server in six milestones. To *attack* a server is to test it under faults.
+"""
 
 import json
 import math

@@ -1,4 +1,8 @@
-"""``multipaxos simulate``: run whole clusters in virtual time, each from a seed."""
+"""
+``multipaxos simulate``: run whole clusters in virtual time, each from a seed.
+
+A strategy is an optional feature of the protocol. A ``Bug`` is a deliberate mistake to inject.
+"""
 
 import os
 import sys
@@ -62,6 +66,7 @@ RATE_MAX = 10_000.0
 BUG_SEARCH_RUNS = 2_000
 """The number of runs to try to find a bug, if there is no seed."""
 RECIPE_OPTIONS = ("recipes", "seed", "runs", "jobs", "bug")
+"""The options for simulating the client's recipes: its locks, elections and queues."""
 
 request_rate = float_type(
     f"a number of requests per second above 0 and at most {RATE_MAX:.0f}",
@@ -311,7 +316,8 @@ def _build_run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunP
     if bug is not None and is_bug_search:
         bug_defaults = dict(bug.plan)
     if bug is not None and bug.plant is not None and options["runs"] is None:
-        # `plant` injects the bug into the Redis front end, which only runs with these options.
+        # `plant` injects the bug into the Redis front end, which runs only with the bug's fault
+        # profile ("focus") and state machine ("state").
         bug_defaults |= {name: bug.plan[name] for name in ("focus", "state")}
     with as_bad_input(PlanError):
         return RunPlan(seed=seed, **{**bug_defaults, **overrides})
@@ -350,13 +356,16 @@ def _build_campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) ->
     combinations = [
         combination for combination in combinations if not needed & {*combination.without}
     ]
+    levels = FAULT_LEVELS if options["faults"] is None else (base_plan.faults,)
+    rates = REQUEST_RATES if options["rate"] is None else (base_plan.rate,)
+    allows_redis_clients = not options["protocol_only"]
     return CampaignPlan(
         seed=seed,
         runs=options["runs"],
-        levels=FAULT_LEVELS if options["faults"] is None else (base_plan.faults,),
+        levels=levels,
         combinations=tuple(dict.fromkeys(combinations)),
-        rates=REQUEST_RATES if options["rate"] is None else (base_plan.rate,),
+        rates=rates,
         pattern=base_plan,
         settled=frozenset(name for name in (*RANDOMIZED_FIELDS, "servers") if is_given(name)),
-        has_service=not options["protocol_only"],
+        has_service=allows_redis_clients,
     )

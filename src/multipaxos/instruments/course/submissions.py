@@ -1,4 +1,8 @@
-"""Reads a student's submission from a folder or a zip file, and unpacks it for grading."""
+"""
+Reads a student's submission from a folder or a zip file, and unpacks it for grading.
+
+Students write a server program, beginning with the *starter*, a skeleton that we provide.
+"""
 
 import os
 import re
@@ -43,7 +47,7 @@ ZIP_ERRORS = (
 COPY_SUFFIX = re.compile(
     r"(?<=.)(?: ?\(\d+\)|-\d{1,2}|-[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})+$"
 )
-"""The suffix that a browser or Canvas adds to a file name that is already in use."""
+"""What a browser or the learning platform Canvas adds to a file name that is already in use."""
 
 
 class ExportError(Exception):
@@ -154,7 +158,7 @@ class Submission:
     def _select_within_limits(
         self, files: dict[PurePosixPath, SubmittedFile]
     ) -> list[PurePosixPath]:
-        """Return the paths that fit the limits, preferring the student's own and small files."""
+        """Return the paths that fit the limits. Installed libraries and large files come last."""
         selected: list[PurePosixPath] = []
         omitted = []
         size = 0

@@ -31,7 +31,7 @@ class Nemesis:
         choose = random.choice
         self._weights = {
             "deliver": 30,
-            "fire": choose([0.5, 2]),
+            "fire": choose([0.5, 2]),  # A timer expires.
             "propose": choose([1, 3]),
             "restart": choose([0, 0.3, 1.5]),
             "wait": 0.3,
@@ -70,8 +70,8 @@ class Nemesis:
             else:
                 yield NemesisAction("wait", "", 3 * self.random.random())
         if not self.random.randrange(5):
-            with_master = choose([False, True])
-            yield NemesisAction("restart", "", with_master)
+            elects_master = choose([False, True])
+            yield NemesisAction("restart", "", elects_master)
 
     def _isolate(self, uid: str) -> None:
         if self.random.randrange(3):  # Usually drop what the previous partition held back.

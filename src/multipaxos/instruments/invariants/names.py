@@ -13,23 +13,23 @@ PROMISE_KEPT = "I3 PromiseKept"
 VALUE_IS_SAFE = "I4 ValueIsSafe"
 ACCEPTED_WITHIN_PROMISE = "I5 AcceptedWithinPromise"
 QUORUMS_INTERSECT = "I6 QuorumsIntersect"
-RESOLVED_MEANS_CHOSEN = "I7 ResolvedMeansChosen"
+RESOLVED_MEANS_CHOSEN = "I7 ResolvedMeansChosen"  # To resolve a link is to learn its value.
 SAVED_BEFORE_SENT = "I8 SavedBeforeSent"
 APPLIED_ONCE = "I9 AppliedOnce"
 ONE_READER = "I10 OneReader"
 LINEARIZABLE = "I11 Linearizable"
 PROGRESS = "I12 Progress"
-NOTHING_ENDS_EARLY = "I13 NothingEndsEarly"
-STEPS_ALLOWED = "I14 StepsAllowed"
-ONE_TAKER = "I15 OneTaker"
+NOTHING_ENDS_EARLY = "I13 NothingEndsEarly"  # About TTLs, which run on the chain's own clock.
+STEPS_ALLOWED = "I14 StepsAllowed"  # Refinement of the formal specification.
+ONE_TAKER = "I15 OneTaker"  # About blocking pops, such as BLPOP.
 NO_GAP = "I16 NoGap"
 NO_SILENT_WAIT = "I17 NoSilentWait"
-NO_INTERRUPTION = "I18 NoInterruption"
-ONE_CHAIN = "I19 OneChain"
+NO_INTERRUPTION = "I18 NoInterruption"  # About the clients of our Redis proxy.
+ONE_CHAIN = "I19 OneChain"  # A restore, or a forced recovery, starts a successor chain.
 NOTHING_AFTER_REMOVAL = "I20 NothingAfterRemoval"
-HARMLESS_COPY = "I21 HarmlessCopy"
+HARMLESS_COPY = "I21 HarmlessCopy"  # A copy is an independent cluster, made from a backup.
 NO_NEEDLESS_WAIT = "I22 NoNeedlessWait"
-NEWEST_USERS = "I23 NewestUsers"
+NEWEST_USERS = "I23 NewestUsers"  # The users' file holds the logins and their access rights.
 
 RULES: Mapping[str, str] = MappingProxyType(
     {
@@ -101,4 +101,4 @@ ALL_RULES: Mapping[str, str] = MappingProxyType(
         NEWEST_USERS: "all members end up with the newest users' file, and keep it",
     }
 )
-"""RULES, plus the rules for waiting Redis clients and operators, which the web lab omits."""
+"""RULES, plus the rules for waiting Redis clients and operators, which the browser UI omits."""

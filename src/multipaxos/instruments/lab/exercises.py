@@ -1,8 +1,8 @@
 """
-Lists the programming exercises for the lab's web page, and checks students' solutions.
+Lists the programming exercises for the browser UI, and checks students' solutions.
 
 Python in the student's own browser checks a solution in-process, in a worker that can be
-terminated. The lab's web server uses a sandboxed subprocess instead.
+terminated. Our web server uses a sandboxed subprocess instead.
 """
 
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ from multipaxos.instruments.invariants.names import (
     INVARIANT_NAMES,
     LINEARIZABLE,
     PROGRESS,
-    STEPS_ALLOWED,
+    STEPS_ALLOWED,  # Refinement of the formal specification.
 )
 from multipaxos.instruments.lab.run_json import RunJson, script_run_to_json, trace_to_json
 from multipaxos.instruments.lab.script_runner import run_script
@@ -46,7 +46,7 @@ def check_in_process(name: str, source: str) -> Mapping[str, Any]:
     with redirect_stdout(BoundedOutput()) as output:
         assessment = check_solution(name, with_trace=False)
     run = None
-    if assessment.script:
+    if assessment.script:  # The simulator commands that expose the mistake.
         with redirect_stdout(BoundedOutput()):
             run = script_run_to_json(run_script(assessment.script))
     return _verdict_to_json(assessment, run, output.getvalue()[:OUTPUT_LENGTH_MAX])

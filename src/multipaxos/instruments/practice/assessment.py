@@ -38,7 +38,7 @@ class Assessment:
     story: str = ""
     """The steps of that simulation, in prose."""
     script: str = ""
-    """The script that reproduces the simulation."""
+    """The simulator commands that reproduce the simulation."""
     trace: str = ""
     """The simulation's events, unless there are too many."""
     hint: str = ""

@@ -1,5 +1,7 @@
 """
-Model-check a student's solution in every order of events, within the bounds of an ``Orders``.
+Model-check a student's solution in every order of events.
+
+The argument *attack*, an ``Orders``, bounds the search: the numbers of servers, crashes and states.
 
 A counterexample is replayed on a ``Stage``, a scripted cluster that runs the real server code.
 """
@@ -65,8 +67,8 @@ def _failing_run_from_model(
     """
     Return the model checker's own run, without a script.
 
-    Real servers agree on links instead of letters, so a solution that inspects values may behave
-    differently there.
+    The model's values are single letters, whereas real servers agree on links. So a solution that
+    inspects values may behave differently there.
     """
     replay = RoleReplay(model, {})
     replay.replay(result.path)
@@ -85,7 +87,7 @@ def _failing_run_from_model(
 def _replay_on_servers(
     setup_lines: Sequence[str], attack: Orders, path: Sequence[Event]
 ) -> FailingRun | None:
-    stage = Stage(tolerant=True)
+    stage = Stage(tolerant=True)  # Record violations instead of raising them.
     commands = [f"servers {' '.join(SERVER_NAMES[: attack.servers])}", *setup_lines]
     for command in commands:
         stage.perform(command)

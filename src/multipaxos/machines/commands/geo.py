@@ -1,4 +1,9 @@
-"""Redis's commands on geo indexes: sorted sets whose scores are positions on the Earth."""
+"""
+Redis's commands on geo indexes: sorted sets whose scores are positions on the Earth.
+
+``@reads`` and ``@writes`` declare a command by its syntax. A command *is_cheap* if its running time
+does not grow with the stored data. A reply's *shape* gives the RESP types of its parts.
+"""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
@@ -271,6 +276,7 @@ def _format_match(match: _Match, options: _SearchOptions, unit: float) -> Result
     return tuple(row)
 
 
+# With WITHCOORD, a row has the member and any distance and hash, followed by the position.
 _SHAPES = {
     options: array(array(*[PLAIN] * len(options.split()), _POSITION_SHAPE))
     for options in (

@@ -1,7 +1,9 @@
 """
 The replicated state machine's commands on the entries of Redis streams.
 
-``NOW now`` in a command's syntax is the Unix time in milliseconds, which the receiving server adds.
+``@reads`` and ``@writes`` declare a command by its syntax. ``NOW now`` in it is the Unix time in
+milliseconds, which the receiving server adds. A command *is_cheap* if its running time does not
+grow with the stored data. *reply_shape* gives the RESP types of the reply.
 """
 
 from functools import partial
@@ -116,6 +118,7 @@ def _check_add(parsed: ParsedArguments) -> None:
     "XADD key [NOW now] [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold] [LIMIT limit] "
     "new-id field value [field value ...]",
     parser_class=GrammarParser,
+    # The function under FINAL_CHECK runs last, on all parsed arguments.
     converters={**_TRIM_CONVERTERS, "new-id": _parse_new_id, "field": str, FINAL_CHECK: _check_add},
 )
 def _add(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
@@ -226,7 +229,7 @@ def entries_after(stream: Stream, after_id: int, parsed: ParsedArguments) -> lis
         **STREAM_CONVERTERS,
         "id": lambda argument: ID_MAX if argument == LAST_ID else parse_id(argument),
     },
-    reply_shape=named_rows(PLAIN),
+    reply_shape=named_rows(PLAIN),  # Pairs of a stream's key and its entries.
 )
 def _read(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
     """

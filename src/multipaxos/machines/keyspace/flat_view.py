@@ -1,5 +1,5 @@
 """
-Presents all databases of a state as one flat mapping, which can be saved and sent in chunks.
+Presents all Redis databases of the replicated state as one mapping, to save and send in chunks.
 
 Each key is qualified with a short prefix that identifies its database.
 
@@ -35,6 +35,7 @@ from multipaxos.machines.keyspace.pages import HIDDEN_EXPIRY, OTHER_DATABASES_KE
 from multipaxos.machines.state_machine import State
 
 _DATABASES_PLACEHOLDER = "", HIDDEN_EXPIRY
+"""An entry is a value and an expiry time. This time is in the past, which hides the entry."""
 
 
 def flatten_databases(state: State) -> Any:

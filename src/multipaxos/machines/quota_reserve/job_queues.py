@@ -1,6 +1,8 @@
 """
 Recognizes the requests with which workers of common job queues handle an already queued task.
 
+These requests may exceed the storage quota, so that workers can drain the queues of a full store.
+
 The Redis command alone does not identify these requests: a retry uses the same command as a new
 task, and a heartbeat uses the same command as a cached value. So this module looks at the names of
 keys and at the fields of messages.
@@ -97,7 +99,8 @@ def classify_commands(
     """
     Classify a request by its *commands*; if several stages apply, return the lowest.
 
-    *keys* are the keys that it names, and *created* are those of them that it has created.
+    *keys* are the keys that it names, and *created* are those of them that it has created. With
+    *uses_unicode_tables*, word boundaries follow Unicode instead of ASCII, as in version 7.
     """
     stages = {*_stages_of_messages(commands)}
     # BullMQ increments a key that ends with ":id" whenever it adds a job, so such a key indicates a
@@ -123,6 +126,7 @@ def _stores_result(commands: Sequence[Command], *, uses_unicode_tables: bool) ->
         case [("LPUSH", _, message, *_)]:
             return bool(_CELERY_REPLY.search(message))
         case [("SET", _, value, *_)]:
+            # A binary value may be in base64, which as_escaped() turns into searchable text.
             beginning = value[: len(BASE64_PREFIX) + 32]
             regex_flags = re.UNICODE if uses_unicode_tables else re.ASCII
             return bool(re.search(_TASKIQ_RESULT, as_escaped(beginning), regex_flags))

@@ -10,6 +10,7 @@ from typing import Literal, TypeAlias
 import msgspec
 
 LOCK_SUFFIX = "#running"
+"""Added to the record's key to name the lock that a process holds while it runs the job."""
 ERROR_CHARACTERS_MAX = 200
 
 RunOutcome: TypeAlias = Literal["running", "done", "raised", "died"]
@@ -31,6 +32,7 @@ class ScheduleRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """
 
     due: int
+    """The time for which the last run was scheduled."""
     name: str
     """The name of the process that began the run."""
     attempt: int

@@ -100,7 +100,8 @@ class Metrics(Collector):
         self._received = self._sent.copy()
         # Only known commands get a label. Otherwise clients could fill the memory with invented
         # names.
-        command_names = machine.forms.keys()
+        command_signatures = machine.forms
+        command_names = command_signatures.keys()
         labels = product((*command_names, "other"), OUTCOME_LABELS.values())
         self._request_counts: dict[Labels, int] = dict.fromkeys(labels, 0)
         self._read_seconds = Histogram(REQUEST_BUCKETS)
@@ -108,8 +109,8 @@ class Metrics(Collector):
         self.save_seconds = Histogram(SAVE_BUCKETS)
         self.stop_reason = "it was stopped"
         """
-        Why the server has stopped, for the health page. It is shown only once the server has
-        halted.
+        Why the server has stopped, for the HTTP health check. It is not shown while the server
+        runs.
         """
         self.registry = CollectorRegistry()
         self.registry.register(self)

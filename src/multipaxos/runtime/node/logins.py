@@ -39,7 +39,7 @@ SHARED_PASSWORD: AuthMethod = "client_password_file", ""
 
 class Logins:
     """
-    Checks passwords and certificates against the users' file and the shared password.
+    Checks passwords and certificates against the users' file (our ACL) and the shared password.
 
     Hashing a password is slow, so the result is cached. Only one password is hashed at a time. The
     waiting login attempts are queued by host and user, and the queues are served round-robin. So a
@@ -90,7 +90,11 @@ class Logins:
         self._refusal_log = FailedLoginLog(reactor, log.warning_event)
 
     def set_users(self, users: Users, *, is_from_chain: bool = False) -> None:
-        """Switch to *users*. Revoke each login that has lost a right or its credential."""
+        """
+        Switch to *users*. Revoke each login that has lost a right or its credential.
+
+        *is_from_chain* means that they were replicated to this server, not read from its file.
+        """
         changes = [] if self.users is None else changes_between(self.users, users)
         self.users = users
         self.digest = users_digest(users)
@@ -103,6 +107,7 @@ class Logins:
         for key, login in tuple(self._logins.items()):
             old_rights = login.rights
             login.rights = self._look_up_rights(*key)
+            # refusal_of_rights() returns an error if any of the old rights is missing now.
             if login.rights is NO_RIGHTS or login.rights.refusal_of_rights(old_rights):
                 self._logins.pop(key).is_revoked = True
         self.on_revoked()
@@ -301,7 +306,8 @@ class Logins:
     def _count_wrong_password(self, attempt: LoginAttempt) -> None:
         self.wrong_password_count += 1
         is_known = attempt.user == DEFAULT_USER or attempt.user in (self.users or {})
-        self._refusal_log.record_failure(attempt.user if is_known else None, attempt.address)
+        known_user = attempt.user if is_known else None
+        self._refusal_log.record_failure(known_user, attempt.address)
 
 
 def _queue_key(attempt: LoginAttempt) -> tuple[str, str]:

@@ -1,4 +1,4 @@
-"""Forces a halted server's process to exit, so that its supervisor can start it again."""
+"""Forces the process of a failed server to exit, so that its supervisor can start it again."""
 
 import faulthandler
 import os
@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import cache
 
 EXIT_SECONDS_MAX = 20
-"""How long the process may take to exit by itself. That is enough to finish a running save."""
+"""How long the process may take to exit by itself. That is enough to finish a write to disk."""
 
 
 @cache

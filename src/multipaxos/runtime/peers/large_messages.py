@@ -31,8 +31,8 @@ def processing_cost(payload: bytes) -> int:
     """
     Estimate the cost of processing the message *payload*, expressed as a number of bytes.
 
-    The cost is the message's length. If that length exceeds BATCH_BYTES_MAX, ARGUMENT_COST_BYTES is
-    added for each command argument in the message.
+    The cost is the message's length. Above BATCH_BYTES_MAX, the most that is decoded in one go,
+    ARGUMENT_COST_BYTES is added for each command argument in the message.
     """
     if len(payload) > BATCH_BYTES_MAX:
         return len(payload) + ARGUMENT_COST_BYTES * count_arguments(payload)
@@ -94,6 +94,7 @@ class LargeMessages:
         self._busy_until = 0.0
         """The estimated time at which the peers will have processed all known large messages."""
         self._conversions: TimeSlicer | None = None
+        """Schedules the encoding and decoding jobs; None before start() and after close()."""
         self._pending_bytes = 0
         """The total size of the messages whose encoding or decoding has not finished yet."""
 

@@ -25,22 +25,28 @@ from multipaxos.system.usage import process_usage
 
 
 def build_info(server: Node, port: PortContext, waiters: ServerWaiters, role: Role) -> Info:
-    """Return all sections of INFO for *server*. *role* says if it appears as master or replica."""
+    """
+    Return all sections of INFO for *server*.
+
+    *port* is the state shared by its client connections, and *waiters* are its blocked clients.
+    *role* says if it appears as master or replica, and ``role.link`` is its newest link's number.
+    """
     replica = server.replica
     usage = process_usage()
     keys = key_counts(replica.snapshot.value)
     expires = replica.expiring_keys if isinstance(replica, Expiring) else Counter[int]()
-    sized_state = replica.snapshot.tally()
-    state_bytes = sized_state.bytes
+    state_with_size = replica.snapshot.tally()
+    state_bytes = state_with_size.bytes
     cluster_configuration = replica.snapshot.charter
     quota_bytes = MIB * quota_mib_of(cluster_configuration)
     blocking_keys, consumer_group_keys = waiters.count_keys()
+    arch_bits = 64 if sys.maxsize > 2**32 else 32
     sections: Info = {
         "Server": {
             "redis_version": REDIS_VERSION,
             "redis_mode": "standalone",
             "os": f"{platform.system()} {platform.release()} {platform.machine()}",
-            "arch_bits": 64 if sys.maxsize > 2**32 else 32,
+            "arch_bits": arch_bits,
             "process_id": os.getpid(),
             "tcp_port": server.config.server(server.uid).client.port,
             "server_time_usec": wall_microseconds(),
@@ -86,7 +92,7 @@ def build_info(server: Node, port: PortContext, waiters: ServerWaiters, role: Ro
             "uid": replica.uid,
             "chain": replica.chain_id or "",
             "state_machine": replica.machine.kind,
-            "phase": server.phase,
+            "phase": server.phase,  # Of its life cycle, such as "serving" or "removed".
             "link": role.link,
             "master": replica.master or "",
             "lease": _lease_status(replica, server.role()),
@@ -114,12 +120,13 @@ def _replication_section(role: Role, chain_id: str) -> dict[str, object]:
     if role.is_master:
         return {"role": "master", **common_fields}
     master = role.master or NO_MASTER
+    connection_status = "up" if role.is_connected else "down"
     return {
         "role": "slave",
         "slave_read_only": 0,
         "master_host": master.host,
         "master_port": master.port,
-        "master_link_status": "up" if role.is_connected else "down",
+        "master_link_status": connection_status,
         "slave_repl_offset": role.link,
         **common_fields,
     }

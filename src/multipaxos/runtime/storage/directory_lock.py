@@ -18,10 +18,10 @@ class DirectoryLock:
     A state directory, locked for one server from construction until ``file`` is closed.
 
     ``file`` is the open lock file. It contains one line: the server's process id, the state file's
-    id, and the number of saves so far.
+    id, and the number of saves (durable writes of the state) so far.
 
-    The line is updated after each save, without a sync. It survives a crash of the process, and it
-    is never ahead of the state. So a state file with fewer saves has been rolled back.
+    The line is updated after each save, without an fsync. It survives a crash of the process, and
+    it is never ahead of the state. So a state file with fewer saves has been rolled back.
 
     While a server is running, the line begins with a tab. If a starting server finds that tab, its
     previous process has crashed. Earlier releases ignore the tab.
@@ -36,6 +36,7 @@ class DirectoryLock:
             files.prepare_directory(directory)
             self.file = _take_lock(self.path, files)
         except OSError as error:
+            # "join" is our library function that runs a server beside an application.
             raise StorageOptionError(
                 f"cannot keep state in {directory}: {error.strerror}. If {uid} has run there "
                 "before, fix the cause: in another directory it would start without its state. "

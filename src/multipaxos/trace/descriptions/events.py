@@ -1,5 +1,5 @@
 """
-Describes trace events in English, for the console, test scenarios, diagrams and the web lab.
+Describes trace events in English, for the console, test scenarios, diagrams and the browser UI.
 
 Protocol events carry their own ``text``; EVENT_WORDINGS overrides it only where necessary. An
 event's ``instance`` is the number of a link. A ``wires`` event lists the blocked network paths.
@@ -53,10 +53,10 @@ class Wording:
     """
     The descriptions of one kind of event.
 
-    *line* follows the server's name in a listing: ``gives up 2.A: too many refuse it``. It defaults
-    to the event's own text. *diagram_label* is a short label for diagrams; without it, a diagram
-    shows the event differently or not at all. *sentence* must make sense on its own, and defaults
-    to the line.
+    *line* follows the server's name in a listing: ``crashes`` in ``A crashes``. It defaults to the
+    event's own text. *diagram_label* is a short label for diagrams; without it, a diagram shows the
+    event differently or not at all. *sentence* must make sense on its own, and defaults to the
+    line.
     """
 
     line: Callable[[Fields], str] = _text
@@ -105,12 +105,13 @@ def _same_line_and_label(describe: Callable[[Fields], str]) -> Wording:
 
 
 def _trace(_server: str, fields: Fields) -> str:
-    engine = format_name(fields["engine"])
+    engine = format_name(fields["engine"])  # What wrote the trace, such as the simulator.
     return f"A trace begins: {engine}, servers {join_names(fields['servers'])}."
 
 
 def _started(fields: Fields) -> str:
-    return "starts from its disk" if fields["memory"] else "starts without state"
+    has_saved_state = fields["memory"]
+    return "starts from its disk" if has_saved_state else "starts without state"
 
 
 _DISK_FAULTS = {
@@ -241,7 +242,7 @@ def _saved(fields: Fields) -> str:
         clauses = [f"promised {format_proposal(promised)}"]
     if accepted != NO_PROPOSAL:
         clauses.append(f"accepted {format_proposal(accepted)} {describe_link(fields['value'])}")
-    if fields["votes_from"] > fields["instance"]:
+    if fields["votes_from"] > fields["instance"]:  # The server may not vote yet.
         clauses.append(f"votes from link {fields['votes_from']}")
     return f"saves: at link {fields['instance']}, {', '.join(clauses)}"
 
@@ -270,6 +271,7 @@ def _accepted(server: str, fields: Fields) -> str:
 
 
 def _accepted_early(server: str, fields: Fields) -> str:
+    """Describe a pipelined vote, cast before the previous link is decided."""
     link = fields["instance"]
     value = describe_value(fields["value"])
     return (
@@ -312,6 +314,7 @@ def _forwarded(fields: Fields) -> str:
 
 
 def _lease_began(fields: Fields) -> str:
+    # The lease counts from the server's bid: its proposal to be master.
     duration = format_duration(fields["seconds"])
     return f"is master and trusts its lease for {duration} from its bid on"
 
@@ -455,7 +458,7 @@ EVENT_WORDINGS: Mapping[str, Wording] = {
         ),
         diagram_label=lambda fields: f"gives up {format_proposal(fields['proposal_id'])}",
     ),
-    "takeover": Wording(
+    "takeover": Wording(  # The server finishes the round of a silent proposer.
         line=lambda fields: f"takes over: {_text(fields)}",
         diagram_label=lambda fields: (
             f"tries to finish round {format_proposal(fields['accepted_id'])}"
@@ -480,7 +483,7 @@ EVENT_WORDINGS: Mapping[str, Wording] = {
         line=lambda fields: f"finds that {_text(fields)}",
         diagram_label=lambda fields: f"has forgotten how it voted on link {fields['voted']}",
     ),
-    "differs": Wording(
+    "differs": Wording(  # The server's state has diverged from that of its peers.
         line=lambda fields: f"finds that {_text(fields)}",
         diagram_label=lambda fields: f"differs from {join_names(fields['others'])}",
     ),

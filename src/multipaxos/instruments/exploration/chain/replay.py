@@ -35,7 +35,8 @@ from multipaxos.trace.quorums import quorums_for_header
 
 
 def _add_sent_messages(network: dict[object, Envelope], result: EventResult) -> list[object]:
-    """Add what was sent to the *network*, each message once; return the keys of the new ones."""
+    """Add what was sent to the *network*, each message once; return the new messages' keys."""
+    # A portable key is a hashable form of an object that is the same in every search.
     sent = {PORTABLE_KEYS.key(envelope): envelope for envelope in result.sent}
     new: dict[object, Envelope] = {
         key: message for key, message in sent.items() if key not in network
@@ -45,7 +46,7 @@ def _add_sent_messages(network: dict[object, Envelope], result: EventResult) -> 
 
 
 def with_stateless_replies(model: ChainModel, path: Sequence[Action]) -> list[Action]:
-    """Return the model's set-up steps and *path*, with the stateless replies that they need."""
+    """Return the model's set-up steps (its prologue) and *path*, with the replies they need."""
     if not model.prologue:
         tuple(model.initial())  # Computes the prologue, if this model has not been explored.
     steps: list[tuple[Action, list[object] | None]] = []
@@ -99,7 +100,7 @@ def _stateless_replies(
 
 LEASE_START_EVENTS = {
     EventKind.LEASE_BEGAN.value: None,
-    EventKind.FOREIGN_LEASE.value: Timer.FOREIGN_LEASE.value,
+    EventKind.FOREIGN_LEASE.value: Timer.FOREIGN_LEASE.value,  # A follower respects a lease.
 }
 """The events that start a lease, each with the timer that ends it (None: the event names it)."""
 
@@ -109,8 +110,10 @@ class ChainReplay(StepTrace):
 
     def __init__(self, model: ChainModel, metadata: Mapping[str, object]) -> None:
         """Trace the header, in which *metadata* describes the run, and the servers' start."""
-        throwaway = throwaway_server(model.servers[0].runner.replica_class, model.bounds.founders)
-        quorum_fields = quorums_for_header(throwaway.usual_quorums)
+        initial_members = model.bounds.founders
+        sample_server = throwaway_server(model.servers[0].runner.replica_class, initial_members)
+        quorums_after_bootstrap = sample_server.usual_quorums
+        quorum_fields = quorums_for_header(quorums_after_bootstrap)
         super().__init__(model.bounds.uids, {**quorum_fields, **metadata})
         self.model = model
         invariants = model.checker.new_invariants(lambda _: None)
@@ -122,6 +125,7 @@ class ChainReplay(StepTrace):
         self.processes = []
         for index, server in enumerate(model.servers):
             result = server.runner.start()
+            # *memory* says whether the server starts with saved state.
             self.observers[self.model.bounds.uids[index]].started(memory=True)
             self._trace_effects(index, result)
             self.processes.append(result.process)
@@ -150,9 +154,9 @@ class ChainReplay(StepTrace):
                 observer.timer_fired(timer)
             case ClientRequest(request_id, command):
                 observer.called(request_id, command)
-            case Restart(during=during):
-                if during is not None:
-                    self._trace_cause(index, during)
+            case Restart(during=interrupted_event):
+                if interrupted_event is not None:
+                    self._trace_cause(index, interrupted_event)
             case CheckLease(is_valid):
                 lease = self.processes[index].pending_reads[0].lease
                 if not is_valid and lease in self.processes[index].timers:
@@ -204,10 +208,11 @@ class ChainReplay(StepTrace):
             )
 
     def _trace_chosen(self, chosen: ChosenLink) -> None:
-        self.observers[""].record("chosen", chosen.traced)
+        cluster_observer = self.observers[""]
+        cluster_observer.record("chosen", chosen.traced)
         # A link that applies a request twice is the violation that this path ends with.
         with suppress(InvariantViolation):
-            self._applied.extend_model()
+            self._applied.extend_model()  # Apply the link to the checker's reference state.
 
 
 def _with_lease_end_times(events: Sequence[TraceEvent], end: int) -> list[TraceEvent]:

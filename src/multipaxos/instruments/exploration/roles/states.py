@@ -1,4 +1,8 @@
-"""Numbers a server's states in the model of single-decree Paxos, and caches what events do."""
+"""
+Numbers a server's states for the model checker of single-decree Paxos, and caches what events do.
+
+A server consists of the three Paxos roles: proposer, acceptor and learner.
+"""
 
 import pickle
 import zlib
@@ -45,9 +49,10 @@ class LocalStateEntry:
         self.effects: dict[int, Effect] = {}
         self.round_effects: list[Effect] | None = None
         self.restart_effect: Effect | None = None
-        resolution = local_state.instance.resolution
-        resolved = None if resolution is None else (resolution.proposal_id, resolution.value)
-        self.view: ServerView = (local_state.saved.promised_id, resolved)
+        decision = local_state.instance.resolution
+        decided = None if decision is None else (decision.proposal_id, decision.value)
+        self.view: ServerView = (local_state.saved.promised_id, decided)
+        """What the invariant checker needs to know of this state."""
         self.values = frozenset(values).intersection(_flatten(local_state.key))
         """The proposal values that occur anywhere in the state."""
 

@@ -28,15 +28,15 @@ from multipaxos.instruments.invariants.names import (
     APPLIED_ONCE,
     INVARIANT_NAMES,
     LINEARIZABLE,
-    NOTHING_ENDS_EARLY,
-    ONE_READER,
+    NOTHING_ENDS_EARLY,  # No TTL expires too soon.
+    ONE_READER,  # At most one server relies on a lease.
     ONE_VALUE_PER_NUMBER,
     PROGRESS,
     PROMISE_KEPT,
     QUORUMS_INTERSECT,
     RESOLVED_MEANS_CHOSEN,
     SAVED_BEFORE_SENT,
-    STEPS_ALLOWED,
+    STEPS_ALLOWED,  # The servers refine the formal specification.
     VALUE_IS_SAFE,
 )
 from multipaxos.instruments.invariants.quorums import format_names
@@ -61,6 +61,7 @@ CHECKED_BY_SAVES = (
     APPLIED_ONCE,
     STEPS_ALLOWED,
 )
+"""The invariants whose checks need the trace events of servers saving their state to disk."""
 
 
 @dataclass(slots=True)
@@ -112,8 +113,8 @@ def judge(
     Check the traces at *paths*: all of one cluster, one file for each server, or one for all.
 
     The traces name their state machine; pass *machine* if it is not built in. Raises BadTracesError
-    if they cannot be checked, or if their servers lack a strategy in *extra* or have one in
-    *without*. *on_progress* is called every thousand events.
+    if they cannot be checked, or if their servers lack a strategy (protocol feature) in *extra* or
+    have one in *without*. *on_progress* is called every thousand events.
     """
     traces = read_trace_files(paths)
     check_strategies(traces, extra=extra, without=without)
@@ -150,7 +151,7 @@ class _TraceChecker:
         )
         self.covers_whole_chain = self.gaps.first_link in (0, 1)
         if self.gaps.first_link == 1:
-            # Link 0 only creates the chain, and changes no data.
+            # Link 0, the founding, only creates the chain. Treat it as a no-op.
             self.replay.invariants.applied.model.add(Nothing())
         self._record_limitations()
         self._configure_refinement_check()
@@ -197,7 +198,8 @@ class _TraceChecker:
         quorums = self.replay.invariants.quorums
         for trace in self.traces:
             self.replay.use_quorums(trace.lines[0])
-        for line in all_lines(self.traces, "trace"):
+        header_lines = all_lines(self.traces, "trace")
+        for line in header_lines:
             self.replay.line = line
             self.replay.use_quorums(line)
             quorums.check_intersection()
@@ -242,6 +244,7 @@ class _TraceChecker:
                 "broken rule may go unnoticed; what is reported is broken all the same."
             )
         if not self.covers_whole_chain:
+            # Only a register, a single value without a key, can be checked from an unknown state.
             is_register = isinstance(unwrap_machine(self.machine), Register)
             if not (is_register and self.replay.history_builder.are_keyless):
                 verdict.not_judged.setdefault(LINEARIZABLE, "the state at the beginning is unknown")
@@ -369,6 +372,7 @@ class _TraceChecker:
 
 
 def _sessions_max(traces: Sequence[ParsedTrace]) -> int:
+    """Return how many clients the traced servers remember, to detect repeated requests."""
     for trace in traces:
         if isinstance(trace.metadata.get("sessions_max"), int):
             return int(trace.metadata["sessions_max"])

@@ -1,7 +1,7 @@
 """
-Watch a running cluster of real processes, and inject faults by hand.
+Lets the browser UI show a running cluster of real processes, and inject faults into it.
 
-Reading order: stream, cluster.
+Read the module ``stream``, which follows the servers' trace files, and then ``cluster``.
 """
 
 from multipaxos.instruments.lab.live.cluster import LiveCluster, Processes

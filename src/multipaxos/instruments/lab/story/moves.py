@@ -18,7 +18,7 @@ from multipaxos.instruments.lab.story.story_run import StoryRun
 TIMER_BUTTON_LABELS = {
     Timer.BACKOFF: "Try again",
     Timer.RETRANSMIT: "Try again",
-    Timer.TAKEOVER: "Take over",
+    Timer.TAKEOVER: "Take over",  # Finish the round of a silent proposer.
 }
 """The timers that a reader may fire early, and their buttons' labels."""
 WIPE_SERVERS_MIN = 3
@@ -29,7 +29,7 @@ MoveMenus: TypeAlias = dict[str, list[list[str]]]
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A move: its *verb*, its button's *label*, its *caption* once made, and its *commands*."""
+    """A move: its button's *label*, its *caption* once made, and its simulator *commands*."""
 
     verb: str
     label: str
@@ -107,7 +107,8 @@ def _client_moves(run: StoryRun, scene: StoryScene, uid: str) -> Iterator[Move]:
         yield Move("order", f"Order a ticket for {value}", caption, (f"propose {uid} {value}",))
     # An order has "told" once it is answered, and "orphaned" if its server lost it in a crash.
     is_reading = any(order["value"] == "read" and "told" not in order for order in scene["orders"])
-    if "has_slots" in scene and not is_reading:
+    is_multi_decree = "has_slots" in scene
+    if is_multi_decree and not is_reading:
         caption = f"You asked {uid} who bought last."
         yield Move("read", "Ask who bought last", caption, (f"read {uid}",))
     for order in scene["orders"]:
@@ -123,6 +124,7 @@ def _timer_moves(run: StoryRun, scene: StoryScene, uid: str) -> Iterator[Move]:
     server = run.stage.cluster.servers[uid]
     running = (timer for timer in TIMER_BUTTON_LABELS if server.true_seconds_left(timer) > 0)
     timer = next(running, None)
+    # A single-decree scene shows only slot 1; "at" is the slot that the server has reached.
     if timer is not None and ("has_slots" in scene or scene["servers"][uid]["at"] == 1):
         fire = (f"fire {uid} {timer.value}",)
         yield Move("hurry", TIMER_BUTTON_LABELS[timer], f"{uid} has waited long enough.", fire)

@@ -127,11 +127,12 @@ class Nemesis:
         blocked = tuple(path for path in paths if self._stays_blocked(path, permanent_failure))
         self.set_blocked_paths(permanent_failure, blocked)
         for server in cluster.servers.values():
-            cluster.mend_disk(server.uid)
+            cluster.mend_disk(server.uid)  # Clear its faults.
             cluster.cancel_stalls(server.uid)
             if permanent_failure is PermanentFailure.DEAD and server.uid in victims:
                 cluster.crash(server.uid)
                 continue
+            # The gate queues the events of a paused server.
             if server.gate.is_paused and not server.stalled:
                 cluster.resume(server.uid)
             cluster.start(server.uid)
@@ -164,6 +165,7 @@ class Nemesis:
         for _ in range(MAJORITY_SAMPLES_MAX):
             if self.targets_master and master is not None and master.uid in majority:
                 majority = random_minimal_quorum(cluster, cluster.rng)
+        # A server is enabled unless a simulated operator has disabled it.
         return tuple(uid for uid in cluster.enabled() if uid not in majority)
 
     def inject(self, fault: Fault) -> None:
@@ -215,10 +217,12 @@ class Nemesis:
         cluster = self.cluster
         if not cluster.servers[uid].up:
             return False
+        # The selector is a random number. Its remainder has already chosen the server.
         choice = fault.selector // len(cluster.uids) % (2 * len(CrashPoint))
         crash_point = tuple(CrashPoint)[choice // 2]
         loses_power = choice % 2 == 1
-        cluster.cut_at_save(uid, crash_point, amount=fault.magnitude, power=loses_power)
+        fraction_written = fault.magnitude
+        cluster.cut_at_save(uid, crash_point, amount=fraction_written, power=loses_power)
 
         def restart() -> None:
             # A fault that was triggered by an event may end before the server has saved, and so
@@ -232,12 +236,14 @@ class Nemesis:
         return True
 
     def _power_failure(self, fault: Fault, uid: PeerID) -> bool:
+        """Cut the power of one server."""
         cluster = self.cluster
         cluster.fail_power(uid, amount=fault.magnitude)
         self._schedule_repair(fault, partial(cluster.start, uid))
         return True
 
     def _power_cut(self, fault: Fault, _uid: PeerID) -> bool:
+        """Cut the power of all servers at once."""
         for uid in self.cluster.uids:
             self._power_failure(fault, uid)
         return True
@@ -255,6 +261,7 @@ class Nemesis:
             return False
         lost = self._lost_disks | {uid}
         membership = cluster.charter
+        # A non-voting member may still be promoted to a voter after it has lost its disk.
         if not all(
             can_decide_after_promotion(cluster, others, lost_uid, membership) for lost_uid in lost
         ):
@@ -302,7 +309,7 @@ class Nemesis:
         driver = server.driver
 
         def resume() -> None:
-            if server.driver is not driver:
+            if server.driver is not driver:  # The paused process has ended meanwhile.
                 return
             if self.generate_read is not None and server.replica.lease is not None:
                 for _ in range(READS_AFTER_PAUSE):

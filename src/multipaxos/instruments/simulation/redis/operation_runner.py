@@ -120,7 +120,11 @@ class _ActiveOperation:
             self._call_later(seconds, self._disconnect)
 
     def _call_later(self, seconds: float, action: Callable[[], None]) -> None:
-        self.time.call_later(seconds, lambda: None if self.is_stopped else action())
+        def run_unless_stopped() -> None:
+            if not self.is_stopped:
+                action()
+
+        self.time.call_later(seconds, run_unless_stopped)
 
     def _on_handshake_done(self) -> None:
         if any(isinstance(call.replies[0], Exception) for call in self.client.connection.calls):
@@ -131,7 +135,7 @@ class _ActiveOperation:
     def _send(self, pipelines: Sequence[Sequence[RawCommand]]) -> None:
         if pipelines:
             self.client.send(pipelines[0], partial(self._on_replies, pipelines[1:]))
-        elif self.operation.kind == "backup":
+        elif self.operation.kind == "backup":  # The client downloads a backup in chunks.
             self.client.disconnect()  # The server then drops the backup, even if it is unfinished.
         elif self.operation.kind not in ("question", "subscribe", "follow"):
             # Those kinds keep receiving on their connection ("follow" watches key changes).

@@ -6,7 +6,7 @@ Without these checks, a random simulation would have to be lucky twice: first to
 state, and then to see it do harm. So random simulations use these checks. Hand-written scenarios do
 not, because their purpose is to show the harm.
 
-The formal specification is in spec/. docs/reference/invariants.md defines the numbered invariants.
+The formal specification is in spec/.
 """
 
 from collections.abc import Callable, Mapping
@@ -54,7 +54,7 @@ class StateAudit:
     _audited_roles: dict[type[PaxosInstance], type[PaxosInstance]] = field(default_factory=dict)
 
     def spec_checker(self, uid: PeerID, chain_id: str) -> StepCoverageChecker:
-        """Return the checker that compares the chain of *uid* with the specification (I14)."""
+        """Return the checker that compares the chain of *uid* with the specification."""
         chain = self.chains.lookup(uid, chain_id)
         if chain.spec_checker is None:
             chain.spec_checker = StepCoverageChecker(
@@ -103,7 +103,7 @@ class StateAudit:
         Make *replica* report each Paxos Accepted message that it counts as a vote.
 
         The invariant checkers then verify that the vote counts for the value that was really
-        proposed (invariant I2).
+        proposed.
         """
         # ``roles`` is the class that combines proposer, acceptor and learner. Subclass it only
         # once, and share the subclass among the servers: Python runs code faster if the objects
@@ -144,9 +144,11 @@ class StateAudit:
         elif type(envelope.message) in STATE_TRANSFER_MESSAGES:
             chain = self.chains.lookup(envelope.sender, envelope.chain_id)
             chain.invariants.applied.check_transfer(envelope)
+        # These messages carry data: Answered holds the result of a forwarded read.
         if type(envelope.message) in STATE_TRANSFER_MESSAGES or type(envelope.message) is Answered:
             chain = self.chains.lookup(envelope.sender, envelope.chain_id)
-            check_receiver_is_member(envelope, chain.invariants.applied.model.charter_before)
+            membership_at_link = chain.invariants.applied.model.charter_before
+            check_receiver_is_member(envelope, membership_at_link)
 
     def check_new_incarnation(self, server: SimulatedServer, before: DurableState) -> None:
         """
@@ -170,13 +172,13 @@ class StateAudit:
 
     def check_follower_lease(self, server: SimulatedServer) -> None:
         """
-        Check that the follower *server* respects the master's lease for long enough (I10).
+        Check that the follower *server* respects the master's lease for long enough.
 
         As long as the master relies on that lease, the follower must not support another master.
         """
         # Skip the check while the server is saving to disk in the background. The server sets its
         # timers only when the save ends, so it is too early to check them.
-        driver = server.driver
+        driver = server.driver  # It performs the replica's I/O; None while the server is down.
         if driver is None or driver.is_saving or driver.is_starting:
             return
         elected = driver.replica.snapshot.master

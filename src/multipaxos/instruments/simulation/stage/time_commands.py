@@ -21,7 +21,7 @@ class TimeCommands(StageBase):
         time = self.cluster.time
         end = time.now + self._parse_seconds(rest)
         while time.step(end):
-            self._record_partial_step("steps 1")
+            self._record_partial_step("steps 1")  # The script line that repeats this step.
         time.run_until(end)
 
     def steps(self, rest: str) -> None:
@@ -50,7 +50,7 @@ class TimeCommands(StageBase):
             # Servers no longer set this timer, but older scripts still fire it, so do nothing.
             return
         with as_bad_command(LookupError):
-            self.cluster.hurry(uid, Timer(name))
+            self.cluster.hurry(uid, Timer(name))  # Fails unless the timer is running.
 
     def clock(self, rest: str) -> None:
         """``clock B 1.03``: make the clock of server B run at 1.03 times the true speed."""

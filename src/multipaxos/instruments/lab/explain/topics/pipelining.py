@@ -16,6 +16,8 @@ from multipaxos.trace.descriptions.values import describe_value, format_name, fo
 
 _PIPELINING = "multipaxos.speed.pipelining:Pipelining"
 
+# The UI shows the source of each rule's *function*, and highlights the lines that contain *mark*.
+# "Number 1" is the proposal number reserved for the master, and a "renewal" extends its lease.
 RULES = (
     Rule(
         id="propose-early",
@@ -66,7 +68,7 @@ RULES = (
 
 
 def why_accept_early_sent(context: EventContext) -> RuleExplanation:
-    """Explain an AcceptEarly."""
+    """Explain an AcceptEarly, the master's request for an early vote."""
     message = context.fields["message"]
     link = message["link"]
     return "propose-early", (
@@ -77,7 +79,7 @@ def why_accept_early_sent(context: EventContext) -> RuleExplanation:
 
 
 def why_accepted_early_sent(context: EventContext) -> RuleExplanation:
-    """Explain an AcceptedEarly."""
+    """Explain an AcceptedEarly, the reply that carries an early vote."""
     link = context.fields["message"]["link"]
     return "vote-early", (
         f"{format_name(context.fields['sender'])} has its early vote for link {link} on disk. "

@@ -1,4 +1,8 @@
-"""Formats clients' requests and replies as text, for the report of a violated invariant."""
+"""
+Formats simulated Redis clients' requests and replies, for the report of a violated invariant.
+
+A *call* is one command or one whole transaction, with its replies.
+"""
 
 from collections.abc import Iterable
 from typing import Any
@@ -63,7 +67,7 @@ def _format_reply(reply: Any) -> str:
             return _format_reply(reply.content)
         case bytes():
             return _format_argument(reply)
-        case range():
+        case range():  # An expected count, of which only the bounds are known.
             return f"{reply.start} to {reply.stop - 1}"
         case _:
             return str(reply)
@@ -75,7 +79,9 @@ def _format_argument(argument: bytes) -> str:
     text = repr(argument[:ARGUMENT_BYTES_MAX])[2:-1]  # Strip the b and the quotes.
     if len(argument) > ARGUMENT_BYTES_MAX:
         text += "..."
-    return text if text and " " not in text else f'"{text}"'
+    if text and " " not in text:
+        return text
+    return f'"{text}"'
 
 
 def _truncate(text: str) -> str:
