@@ -56,7 +56,7 @@ DRY_RUN_SECONDS = 0.03
 """The time limit of a dry run, which is needed because some commands record too little cost."""
 NEAR_LIMIT_MIB = 32
 """
-Within this distance of the quota or of the limit on memory, every write gets a dry run.
+Within this distance of the storage quota or of the memory limit, every write gets a dry run.
 
 Only a dry run shows whether a write grows the state, and whether it may use the space reserved
 beyond the quota. The distance covers what other requests may add before the write is applied.

@@ -37,7 +37,7 @@ class JoiningHooks(RequestQueue):
         self.backup: Backup | None = None
         """The initial state for a new chain. The runtime sets it."""
         self.wall_microseconds = 0
-        """The wall-clock time of a disaster recovery. The runtime sets it."""
+        """The wall-clock time of a forced recovery after quorum loss. The runtime sets it."""
         self.holds_version = False
         """Whether the operator has pinned the state machine's version, to allow a downgrade."""
         self.superseded_by: SuccessorChain | None = None
@@ -75,6 +75,7 @@ class JoiningHooks(RequestQueue):
         """
         if not (self.holds_version and chain_id and self.newest_machine.is_built_in):
             return RELEASE
+        # CLOCK_RELEASE is the first release in which a position report has the sender's clock.
         return max(CLOCK_RELEASE, version_of_machine(self.snapshot.charter))
 
     def waits_for(self) -> tuple[PeerID, ...]:
@@ -84,7 +85,7 @@ class JoiningHooks(RequestQueue):
         return tuple(uid for uid in self.peers if uid not in self.whereabouts)
 
     def newest_vote_of(self, uid: PeerID) -> tuple[int, ProposalID] | None:  # noqa: ARG002
-        """Return None. Nothing calls this any more; strategies may still override it."""
+        """Return None. Nothing calls this any more; users' mixins may still override it."""
         return None
 
     # -- founding and joining ----------------------------------------------------------------------
@@ -104,6 +105,7 @@ class JoiningHooks(RequestQueue):
         """Return what link 0 of a new chain names as its predecessor; empty without a backup."""
         if self.backup is None:
             return ""
+        # A copy is a clone that runs beside the original cluster, so it names a random predecessor.
         return origin_of_copy(self.draw_name()) if self.backup.is_copy else self.backup.chain_id
 
     def first_rules(self) -> Rules:
@@ -121,7 +123,7 @@ class JoiningHooks(RequestQueue):
         return Rules(sessions_max=sessions_max, machine_version=version, quota_mib=quota_mib)
 
     def version_known_in(self, release: int) -> int:
-        """Return the newest version of a built-in machine that servers of *release* have."""
+        """Return the newest version of a built-in state machine that servers of *release* have."""
         return min(self.newest_machine.version, max(release, SinceVersion.TRANSACTIONS))
 
     def begin_life(self) -> None:
@@ -144,7 +146,7 @@ class JoiningHooks(RequestQueue):
         if not self.is_outsider:
             self.is_outsider = True
             self.give_up_requests()
-            self.tell_charter()
+            self.tell_charter()  # Report the membership to the runtime and the trace.
 
     def give_up_requests(self) -> None:
         """Fail the queued requests, because a non-member will never learn their outcome."""

@@ -5,7 +5,7 @@ A transaction carries its watched keys, and a link up to which the client's serv
 unwritten. A proposer knows all links before its own, so it checks the rest. If a key was written,
 or its history does not reach back far enough, it proposes a transaction that does nothing instead.
 A value is only ever chosen for the link number that it was proposed for, so the check still holds
-when it is chosen (invariant I11, linearizability). Otherwise, the next proposer checks again.
+when it is chosen, as linearizability requires. Otherwise, the next proposer checks again.
 
 The history has only the writes that give a key a value. A key that is deleted, flushed or expired
 stays missing until such a write. So the transaction also checks, when it is applied, that as many
@@ -94,7 +94,7 @@ def abort_watch_conflicts(
     updates: Iterable[Update], is_unwritten: IsUnwritten, machine: StateMachine
 ) -> list[Update]:
     """
-    Return the *updates* of a link, in which each transaction that must be aborted is replaced.
+    Return the *updates* (client writes) of a link, with each conflicting transaction aborted.
 
     A transaction is left out if an earlier update of the link names one of its watched keys, since
     only the next link will know whether that was a write. The oldest update is never left out.

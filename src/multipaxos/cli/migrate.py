@@ -1,4 +1,4 @@
-"""``multipaxos migrate``: copy the data of a Redis into a cluster, or back."""
+"""``multipaxos migrate``: copy the data of a Redis into a multipaxos cluster, or back."""
 
 import re
 import socket
@@ -141,7 +141,7 @@ def _migrate(migration: Migration, printer: "ProgressPrinter") -> None:
     if migration.source_is_replica:
         click.echo("The source is a replica. Waiting for it to hear from its master.")
     migration.wait_for_master()
-    migration.clean_up()
+    migration.clean_up()  # Delete the temporary keys of an interrupted migration.
     _check_keys(migration, printer)
     with printer.show_pass("copying"):
         migration.copy()
@@ -181,6 +181,7 @@ def _check_application(migration: Migration) -> set[Severity]:
         click.echo(f"{severity.value}: {printable(text)}.")
     severities = {finding.severity for finding in findings}
     if Severity.BREAKS in severities and migration.limits.is_multipaxos:
+        # Suggest running a real Valkey on top of the cluster, instead of our subset of Redis.
         click.echo(f"Instead of the built-in commands, {VALKEY_ADVICE}.")
     return severities
 

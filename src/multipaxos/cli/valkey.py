@@ -190,16 +190,19 @@ def valkey(
     tls_files = TlsFiles(certificate_file=certificate, key_file=certificate_key)
     connector = _Connector(targets)
     log = PrintedLog(name, log_format)
+    command_line = _command_line(targets)
+    launch = None if forward_only else _launch_settings(valkey_config)
+    server_certificate = tls_files if certificate else None
     options = KeeperOptions(
         name=name,
         connect=connector.connect,
         has_new_servers=connector.has_new_servers,
-        command=_command_line(targets),
+        command=command_line,
         uses_lease=lease_reads,
-        launch=None if forward_only else _launch_settings(valkey_config),
+        launch=launch,
         listen=listen,
         advertised=advertise or listen,
-        certificate=tls_files if certificate else None,
+        certificate=server_certificate,
         trusted=TlsFiles(ca_file=(targets.config.tls or TlsFiles()).ca_file),
         metrics=metrics,
         timeout_seconds=targets.timeout_seconds,
@@ -260,13 +263,16 @@ async def _run_keeper(options: "KeeperOptions", log: "PrintedLog", *, only_check
 def _command_line(targets: Targets) -> str:
     """Return a command line that selects the same Valkey from any working directory."""
     parameters = click.get_current_context().params
+    # --via names the cluster's servers to contact, possibly as URLs.
     via_without_credentials = re.sub(r"//[^,]*@", "//", parameters["via"] or "")
+    # A cluster that was found through the environment variables of join() needs no --config.
+    config_path = None if uses_join_variables() else targets.config.path
+    valkey_name = None if parameters["name"] == "default" else parameters["name"]
     values = {
-        # A cluster that was found through environment variables needs no --config.
-        "config": None if uses_join_variables() else targets.config.path,
+        "config": config_path,
         "via": via_without_credentials,
         **login_option_values(),
-        "name": None if parameters["name"] == "default" else parameters["name"],
+        "name": valkey_name,
         "valkey_config": parameters["valkey_config"],
     }
     arguments = ["multipaxos", "valkey"]
@@ -278,7 +284,7 @@ def _command_line(targets: Targets) -> str:
 
 
 class _Connector:
-    """Connects with the current configuration files, or with their last valid contents."""
+    """Connects to the cluster's servers (the targets), with the last valid configuration files."""
 
     def __init__(self, initial: Targets) -> None:
         self._targets = initial

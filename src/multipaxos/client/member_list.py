@@ -1,7 +1,7 @@
 """
 The cluster's members and its shared settings (its *rules*), as one server reports them.
 
-A recovery or a restore ends a chain and begins a new one, with a new name.
+A restore from backup, or a forced recovery after quorum loss, begins a chain with a new name.
 """
 
 import json

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 
 REMOVE_COMMAND = "del" if sys.platform == "win32" else "rm"
 JOIN_CLUSTER_NAME = "joined"
-"""The name of clusters that ``multipaxos.join()`` starts. Users give them no options or files."""
+"""The name of clusters that programs embed with ``multipaxos.join()``, without options or files."""
 
 _COMMAND = re.compile(
     r"(?<=')multipaxos (?:backup|execute|get|members|recover|rules|set|status|upgrade)\b[^']*(?=')"
@@ -18,7 +18,7 @@ def with_options(message: str, options: Mapping[str, object]) -> str:
     """
     Append the *options* that have a value to each quoted client command in *message*.
 
-    Without them, the command would go to the built-in cluster on this machine.
+    Without them, the command would go to the default cluster on localhost.
 
     >>> with_options("Run 'multipaxos recover'.", {"--config": "main.toml", "--via": None})
     "Run 'multipaxos recover --config main.toml'."
@@ -35,7 +35,7 @@ def directory_setting(cluster: str) -> str:
 
 
 def lost_quorum_advice(lost: Sequence[str]) -> str:
-    """Explain how to recover when the voters in *lost* have lost their state, and the quorum."""
+    """Explain how to force a new cluster when disk losses at the voters *lost* leave no quorum."""
     pronoun = "its" if len(lost) == 1 else "their"
     return (
         f"{', '.join(lost)} lost {pronoun} state, and too few voters "

@@ -63,7 +63,7 @@ def is_user_name(text: str) -> bool:
 
 
 def check_user_name(name: object, key: str) -> str:
-    """Return *name* if it can name a user; otherwise raise a ConfigError that names *key*."""
+    """Return *name* if it can name a user; otherwise raise a ConfigError for the setting *key*."""
     if not (isinstance(name, str) and is_user_name(name)):
         raise ConfigError(
             f"{key} must be a user's name: 1 to 64 letters, digits, '_', '-', '.' or '@' that "
@@ -207,9 +207,9 @@ def format_users_file(users: Users) -> str:
 
 def user_to_table(user: User) -> dict[str, object]:
     """Return the keys and values that describe *user* in the file."""
-    values: dict[str, Any] = {
-        key: list(value) if type(value) is tuple else value for key, value in asdict(user).items()
-    }
+    values: dict[str, Any] = {}
+    for key, value in asdict(user).items():
+        values[key] = list(value) if type(value) is tuple else value
     for key in ("read", "write"):
         values[key] = [f"{prefix}*" for prefix in values[key]]
     if user.databases == tuple(DATABASES):

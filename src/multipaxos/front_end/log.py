@@ -16,7 +16,7 @@ subject is what a warning is about, such as a user. Warnings on any further subj
 
 
 class Log(Protocol):
-    """A server's or a proxy's log. *event* and *fields* are for programs, *text* is for people."""
+    """The log of a server or our Redis proxy. *text* is for people, the rest is for programs."""
 
     def info_event(self, event: str, text: str, **fields: object) -> None:
         """Log something that is part of normal operation."""

@@ -1,4 +1,4 @@
-"""Inspects the application's Python environment, so that ``join`` can start a server process."""
+"""Inspects the Python environment, for the server process that ``multipaxos.join()`` starts."""
 
 import os
 import sys

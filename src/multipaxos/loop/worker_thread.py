@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 GIL_SWITCH_SECONDS = 0.0005
 """
-The value for ``sys.setswitchinterval`` in a server or a proxy.
+The value for ``sys.setswitchinterval`` in a server or in our Redis proxy.
 
 After each system call, the event loop waits up to this long for a working thread to release the
 global interpreter lock. Python's default of 5 ms is too long: these waits would add up to 0.15 s in
@@ -49,6 +49,7 @@ def in_thread(work: Callable[[], T]) -> Steps[Callable[[], T]]:
 
     def run() -> None:
         try:
+            # In this contextvars context, long commands poll the callback, and stop if it is true.
             results.append(abandonable_context(lambda: is_cancelled).run(work))
         except Exception as error:  # noqa: BLE001 - outcome() raises it again
             if not is_cancelled:

@@ -18,7 +18,7 @@ class Dictionary(KeyedMachine):
 
     kind = "dictionary"
     version = NEWEST_VERSION
-    is_built_in = True
+    is_built_in = True  # Not written by a user.
 
     @override
     def initial(self) -> Entries:
@@ -49,4 +49,5 @@ class ThirdDictionary(Dictionary):
     earlier = SecondDictionary
 
 
+# Generate the classes of the versions between the third and the newest.
 Dictionary.create_versions_after(ThirdDictionary)

@@ -1,9 +1,10 @@
 """
-Assigns ids to the requests of a proxy's clients, and sends the requests to a server.
+The part of our Redis proxy that assigns ids to clients' requests, and sends them to a server.
 
 A request id consists of a client id and a sequence number. The servers remember the last result for
 each client id, so that a retry is not applied twice. A client id is also called a *session*. A
-*call* is one request under one id, and may be sent to several servers in turn.
+*call* is one request under one id, and may be sent to several servers in turn. Its outcome is
+``Chosen`` (executed), ``Refused`` (not executed) or ``Unknown``.
 """
 
 from collections.abc import Callable
@@ -44,6 +45,7 @@ them back lets more of them be submitted together.
 """
 
 _MACHINE = PipelinedMachine(Dictionary())
+"""The key-value state machine, used here only to tell reads from writes."""
 _ERRORS = ("ERR ", "NOPERM ", "REFUSED ")
 
 
@@ -143,8 +145,10 @@ class SessionPool:
             self.backing_off_count += 1
             clock.callLater(TICK_SECONDS, partial(self._submit_again, submission))
         elif length := deferred_reply_length(outcome):
+            # The server is busy with other long replies, and has held this one back.
             self._deferred_reads.add(submission.command, length, submission.on_outcome)
         elif isinstance(outcome, Refused) and outcome.reason.startswith(_ERRORS):
+            # Pass the error on like a command's own error. No link holds it, so 0 is a placeholder.
             submission.on_outcome(Chosen(link=0, result=Failure(outcome.reason)))
         else:
             submission.on_outcome(outcome)
@@ -164,11 +168,13 @@ class SessionPool:
         since = self._environment.servers.progress.link
         message = Submit(number, *self._ids.take(), since, command, is_divisible=False)
         if type(command) is LargeRequest:
+            # The arguments travel separately, in encoded chunks.
             message.command = command[:1]
             message.rest = tuple(Raw(msgpack.encode(chunk)) for chunk in chunks_of(command[1:]))
         return message
 
     def _release(self, request_id: RequestID, call: ServerCall, outcome: Outcome) -> None:
+        # The servers keep only the results of writes. 0 stands for any small result.
         result = outcome.result if call.is_write and isinstance(outcome, Chosen) else 0
         if resp.fits_one_chunk(result) and not charged_size(result):
             self._ids.release(request_id)
@@ -270,7 +276,7 @@ class ProxyRequests:
         return self._read_batch_id is None
 
     def is_blocked_by_script(self, request_id: RequestID) -> bool:
-        """Return whether a request waits for a slow script."""
+        """Return whether a request waits for a slow Lua script."""
         submission = self._submissions.get(request_id)
         return submission is not None and submission.call in self._upstream.blocked_by_script
 
@@ -285,6 +291,8 @@ class ProxyRequests:
     def cancel_if_unsent(self, request_id: RequestID, *, is_shared: bool) -> bool:
         """
         Drop a request if it has reached no server yet, and return whether it was dropped.
+
+        *is_shared* means that other clients still wait for the request, so it may be resent.
 
         A write that cannot be dropped may still take effect, so it is reported to the
         ``on_in_doubt_write`` callback.

@@ -115,10 +115,11 @@ class _Process:
     def start(self) -> Server:
         stop_on_unhandled_errors(self._halt_after_error)
         use_boot_time(self.reactor)
+        sinks = [] if self.options.is_quiet else [self._console_sink()]
         server = self._server = build_server(
             self.options,
             reactor=self.reactor,
-            sinks=[] if self.options.is_quiet else [self._console_sink()],
+            sinks=sinks,
             on_halt=self.halt,
             warn=self._warn,
         )
@@ -135,6 +136,7 @@ class _Process:
             if self._listener is not None:
                 self._listener.on_started(server)
             if self.options.takes_faults:
+                # The lab, our browser UI, injects faults into this server.
                 self.console.print(Text("  started for the lab: messages may be lost on purpose"))
             if self.options.takes_faults or self.options.ends_with_input:
                 self._watch_stdin(server)
@@ -251,7 +253,8 @@ class _Process:
             stack = strategy_lines(describe_strategies(type(server.replica)), self.console.console)
             # The protocol is composed of mixins (strategies). List them if all output is wanted, or
             # if the user has added a mixin and needs to see where it comes in the order.
-            shows_stack = self._prints_all or self.options.extra
+            user_mixins = self.options.extra
+            shows_stack = self._prints_all or user_mixins
             lines = stack if shows_stack else [verbose_hint()]
             for line in lines:
                 print_line(line)

@@ -1,7 +1,8 @@
 """
 One server: a node, with its ports for peers, clients and metrics.
 
-The *node* is the part of a server that takes part in the cluster. It does not listen for clients.
+The *node* is the part that talks to the peers. Its *replica* is the Paxos logic, without I/O, and
+its *driver* performs the replica's saves, sends and timers.
 """
 
 import select
@@ -79,11 +80,13 @@ class Server(Node):
         if metrics:
             on_saved = fan_out([self.record_save, metrics.save_seconds.observe])
             self.driver.host = replace(self.driver.host, on_saved=on_saved)
+        on_served = metrics.record_requests if metrics else None
+        # The back end executes the requests that arrive at the Redis port.
         self.back_end = ServerBackEnd(
             self,
             self._make_script_threads(),
             ServerSession,
-            on_served=metrics.record_requests if metrics else None,
+            on_served=on_served,
             connections_max=allowed_connections(CONNECTIONS_MAX),
         )
         self.port = self.back_end.port
@@ -114,8 +117,9 @@ class Server(Node):
         if options.listen is None:
             yield from filter(None, [why_unreachable(options.config, options.uid)])
         yield from filter(None, [security_warning(options), why_no_lua()])
-        for name in REQUIRED_STRATEGIES:
-            if name in options.without:
+        disabled_features = options.without
+        for name in REQUIRED_STRATEGIES:  # A strategy is a mixin that adds a protocol feature.
+            if name in disabled_features:
                 yield f"{name} stays on: without it, this server would fall behind the others"
         cluster_configuration = self.replica.snapshot.charter
         yield from configuration_drift(options.config, cluster_configuration)
@@ -163,6 +167,7 @@ class Server(Node):
 
     @override
     def transaction_learned(self, update: Update) -> None:
+        # The transaction may carry the source of a Lua script, which every server caches.
         self.back_end.scripts.learn(update)
 
     @override
@@ -192,14 +197,15 @@ class Server(Node):
 
     def _broadcast_subscribers(self, subscribers: Subscribers) -> None:
         """
-        Tell the peers how many *subscribers* this server has.
+        Tell the peers how many pub/sub *subscribers* this server has.
 
         Nothing is sent while the cluster may still have servers of an older release, which would
         reject that message.
         """
         replica = self.replica
         unresponsive = self.connectivity.unresponsive_peers()
-        if version_of_machine(replica.snapshot.charter) < NOTICES_RELEASE:
+        cluster_version = version_of_machine(replica.snapshot.charter)
+        if cluster_version < NOTICES_RELEASE:
             return
         for peer in sorted({*replica.peers} - unresponsive):
             self._send_notice(peer, subscribers)

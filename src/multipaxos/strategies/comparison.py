@@ -27,6 +27,7 @@ class Comparison(BaseReplicatedValue):
     It halts if a quorum agrees on a digest other than its own.
     """
 
+    # Not part of textbook ("plain") multi-Paxos; the model checker explores it only on request.
     strategy = Strategy("comparison", is_plain=False, is_explored=False)
 
     digests_max: ClassVar = DIGESTS_MAX
@@ -54,13 +55,13 @@ class Comparison(BaseReplicatedValue):
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
-        if learned is None:
+        if learned is None:  # No single link led here, as after installing a snapshot.
             self.digests.clear()
         self.digests.append(self.snapshot.digest)
 
     @override
     def charter_changed(self) -> None:
-        # The membership may have changed, so forget the servers that were removed.
+        # The charter lists the members. Forget the servers that were removed.
         self.mismatches = {
             uid: reported for uid, reported in self.mismatches.items() if uid in self.voters
         }
@@ -108,6 +109,7 @@ class Comparison(BaseReplicatedValue):
         if digest is None or self.snapshot.charter is None:
             return
         self._last_digest_link = instance
+        # Sync is the periodic position report. votes_from is the first link that we may vote on.
         message = Sync(votes_from=self.votes_from, digest=(instance, digest))
         for uid in self.peers:
             self.send(uid, message)

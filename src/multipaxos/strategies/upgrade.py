@@ -38,6 +38,7 @@ class Upgrading(BaseReplicatedValue):
     servers are upgraded, and while any server's operator has pinned the version.
     """
 
+    # Not part of textbook ("plain") multi-Paxos; the model checker explores it only on request.
     strategy = Strategy("upgrade", is_plain=False, is_explored=False)
 
     def __init__(self, **arguments: Any) -> None:
@@ -63,7 +64,8 @@ class Upgrading(BaseReplicatedValue):
     @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         super().receive_i_am_at(envelope, message)
-        # The reply must be for this incarnation (``birth``), and not have a different link 0.
+        # IAmAt is a peer's reply to the poll. It must be meant for this server's incarnation
+        # (``birth``), and must not name a different link 0 (``founding``).
         if message.asked_in == self.birth and message.founding in (None, self.founding):
             self._peer_releases[envelope.sender] = message.release
             self._propose_upgrade_step()
@@ -81,7 +83,7 @@ class Upgrading(BaseReplicatedValue):
             return
         entries = as_entries(self.snapshot.value)
         seconds, growth = base64_conversion_cost(entries)
-        size = self.snapshot.tally().bytes
+        size = self.snapshot.tally().bytes  # The size of the state, as the quota counts it.
         quota_mib = quota_mib_of(self.snapshot.charter)
         risks = []
         if seconds > self.settings.lease_seconds / 2:
@@ -107,7 +109,7 @@ class Upgrading(BaseReplicatedValue):
         self._peer_releases = {}
         if self._is_outdated:
             self._propose_upgrade_step()
-            self.ask_around()
+            self.ask_around()  # Each peer replies with its position and its release.
             self.set_timer(Timer.UPGRADE, self.settings.sync_seconds)
 
     def _propose_upgrade_step(self) -> None:
@@ -116,7 +118,7 @@ class Upgrading(BaseReplicatedValue):
         command = self._next_upgrade_command()
         if command is not None:
             charter = self.snapshot.charter
-            step = 0 if charter is None else charter.since + 1
+            step = 0 if charter is None else charter.since + 1  # since: the link that set it.
             request_id = RequestID(f"{self.birth}.upgrade", step)
             update = Update(request_id=request_id, command=command, since=self.instance)
             self.take_update(update, origin=self.uid)

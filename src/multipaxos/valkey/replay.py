@@ -3,6 +3,8 @@ Turns a stored snapshot and its log into one RDB file, and finds the writes that
 
 Valkey only counts such writes. So the log is fed in batches, and if the count grows, a second
 Valkey gets those batches write by write.
+
+The snapshot and the log are in the Paxos cluster, where Valkey's sidecar (the keeper) stored them.
 """
 
 import re
@@ -42,7 +44,9 @@ class LoggedWrite(NamedTuple):
         text = "; ".join(" ".join(map(_quote_for_cli, arguments)) for arguments in self.commands)
         if len(self.commands) > 1:
             text = f"a part of {text}"
-        return f"in database {self.database.decode()}: {text}" if self.database else text
+        if self.database:
+            return f"in database {self.database.decode()}: {text}"
+        return text
 
 
 class Replay(ExitStack):

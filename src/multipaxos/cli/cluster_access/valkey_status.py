@@ -39,7 +39,7 @@ HEARTBEAT_SECONDS = 0.7
 
 
 def add_valkey_details(responses: StatusResponses, targets: Targets) -> StatusResponses:
-    """Add sizes and keepers to each Valkey in the statuses, if its keys can be read."""
+    """Add sizes and keepers to each Valkey in the statuses, if the servers (*targets*) reply."""
     statuses = successful_statuses(responses)
     if not statuses:
         return responses
@@ -59,11 +59,13 @@ def add_valkey_details(responses: StatusResponses, targets: Targets) -> StatusRe
 
 def quota_usage(head: LogHead, space: ClusterSpace) -> dict[str, int | None]:
     """Return the used and free bytes of the storage quota, for the Valkey with this *head*."""
+    # One Valkey may use only a fraction of the quota: its budget.
     free_bytes = max(0, min(space.budget_left(head), space.free_bytes))
+    finite_free_bytes = None if free_bytes == inf else int(free_bytes)
     return {
         "snapshot_bytes": head.snapshot_cost,
         "log_bytes": head.log_cost,
-        "room_bytes": None if free_bytes == inf else int(free_bytes),
+        "room_bytes": finite_free_bytes,
     }
 
 

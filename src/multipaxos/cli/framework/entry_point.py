@@ -28,7 +28,7 @@ EXIT_USAGE = 2
 EXIT_NOT_DONE = 3
 """The command's condition did not hold, as in a failed compare-and-set."""
 EXIT_UNDECIDED = 4
-"""A checker could not reach a verdict."""
+"""A correctness check, such as that for linearizability, could not reach a verdict."""
 EXIT_INTERRUPTED = 128 + signal.SIGINT
 EXIT_BROKEN_PIPE = 128 + 13  # SIGPIPE, which Windows lacks.
 
@@ -274,7 +274,8 @@ def _escape_unencodable_output() -> None:
         reconfigure = getattr(stream, "reconfigure", None)
         if reconfigure is not None:
             # Windows would give a pipe a code page that lacks most letters.
-            reconfigure(encoding="utf-8" if IS_WINDOWS else None, errors="backslashreplace")
+            encoding = "utf-8" if IS_WINDOWS else None
+            reconfigure(encoding=encoding, errors="backslashreplace")
 
 
 def _is_output_lost() -> bool:

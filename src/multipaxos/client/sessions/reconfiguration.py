@@ -78,6 +78,7 @@ def _build_command(
     subject, action, *arguments = change
     if action in ("ADD", "REPLACE"):
         arguments.extend(addresses)
+    # MULTIPAXOS is the name of our administrative command.
     return (MULTIPAXOS, subject, action, str(last_change_link), *arguments)
 
 
@@ -115,6 +116,7 @@ async def reconfigure(
 
 def to_charter(member_list: MemberList) -> Charter:
     """Return the members and settings as a Charter. Raises CommandError if they are unknown."""
+    # A Charter's ``since`` is the number of the log entry that last changed it.
     checked_list = require_members(member_list)
     members = tuple(
         charter.Member(

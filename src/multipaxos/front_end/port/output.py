@@ -133,6 +133,7 @@ class Output:
             )
 
     def _write_incrementally(self) -> Steps[None]:
+        """Write the long reply, and yield between writes so that other clients are served."""
         while self.is_writing and not self.is_full:
             try:
                 self._write_next_chunks()

@@ -1,9 +1,9 @@
 """
 Submits clients' Lua scripts to the cluster in batches, and distributes the replies.
 
-The server and the proxy each subclass :class:`ScriptSubmitter`. A script request is a list of
+The server and our Redis proxy each subclass :class:`ScriptSubmitter`. A script request is a list of
 steps, each a script or an ordinary command (``Apply``). Its outcome is ``Chosen`` if it has a
-result.
+result, and ``Refused`` if it was not executed.
 """
 
 from abc import ABC, abstractmethod
@@ -222,7 +222,7 @@ class ScriptSubmitter(ABC):
             self.cache.add_compiled(pending_script.request, pending_script.replies)
             outcome = Refused(reason=refusal) if refusal else Chosen(link=outcome.link, result=None)
         if audited_writes is None:
-            # The actual writes are unknown, so audit the keys that were passed to the scripts.
+            # The actual writes are unknown, so the audit log gets the keys passed to the scripts.
             audited_writes = audit_entries("EVAL", pending_script.request.keys(), database=0)
         if audited_writes:
             pending_script.on_writes(audited_writes, outcome)

@@ -1,5 +1,5 @@
 """
-Starts and supervises the processes of the user's program that ``multipaxos attack`` tests.
+Starts and supervises the user's program for ``multipaxos attack``, our fault-injection tester.
 
 Each process is one node, and speaks Maelstrom's protocol: JSON lines on standard input and output.
 A process that hangs, exits, floods its output or prints invalid lines is reported as a Violation.
@@ -55,8 +55,10 @@ LOG_BYTES_MAX = 256 * MIB
 LOG_BYTES_READ = 64 * 1024
 LOG_TAIL_LINES = 12
 FLUSH_ADVICE = "It must read its input line by line, and flush its output"
+# A starter is the skeleton code that our course gives to students.
 LOOP_ADVICE = "It must keep reading its input. With a starter, end your file by calling run(Server)"
 NEWLINE_ADVICE = "End each message with a newline"
+# In lockstep mode, the harness (named "attack") controls time, and awaits "done" after each input.
 LOCKSTEP_ADVICE = 'Is it in an endless loop? It must send "done" to "attack", and flush its output'
 
 
@@ -200,8 +202,9 @@ class NodeProcess:
     def freeze(self, *, frozen: bool) -> None:
         """Stop or continue the process. Windows cannot, so there it only gets no input."""
         if sys.platform != "win32":
+            signal_number = signal.SIGSTOP if frozen else signal.SIGCONT
             with suppress(OSError):
-                os.killpg(self.pid, signal.SIGSTOP if frozen else signal.SIGCONT)
+                os.killpg(self.pid, signal_number)
 
     def kill(self) -> None:
         """Kill the process and its descendants."""

@@ -43,7 +43,7 @@ def write_plots(directory: Path, measurements: Sequence[Measurement]) -> list[Pa
 
 
 def throughput_figure(measurements: Sequence[Measurement]) -> Figure:
-    """Plot throughput against latency: a line per cluster and pipeline, a dot per client count."""
+    """Plot throughput against latency: a line per cluster and workload, a dot per client count."""
     figure = Figure(figsize=(10, 6), layout="constrained")
     axes = figure.add_subplot()
     for index, (title, line) in enumerate(_group_into_series(measurements).items()):

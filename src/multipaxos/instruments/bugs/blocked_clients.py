@@ -4,9 +4,13 @@ Deliberate bugs in how a server's Redis port serves blocked clients and subscrib
 Each ``plant`` method injects its bug by patching a simulated server. These classes cannot inherit
 from the port's classes, because only simulations with Redis clients import the port.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it. ONE_TAKER means
-that each removed or delivered element goes to exactly one client. Class docstrings are shown to
-users; "Met" says where the mistake occurs in practice.
+Each decorator registers a bug, and the invariants that it breaks:
+
+- ONE_TAKER: each removed or delivered element goes to exactly one client.
+- NO_GAP: a subscriber gets each message once and in order, or is disconnected.
+- NO_SILENT_WAIT: while a majority is up, a blocked client is served or turned away.
+
+Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
 """
 
 from dataclasses import replace
@@ -23,7 +27,8 @@ from multipaxos.machines.state_machine import Command, apply_safely
 client_port_bug = partial(
     bug,
     master=True,
-    plan=redis_clients_plan("waiting"),
+    plan=redis_clients_plan(fault_profile="waiting"),  # The simulation that exposes these bugs.
+    # Why the model checker (the explorer) cannot find them:
     not_explored="the explorer's servers have no client port; multipaxos simulate runs a real one.",
 )
 
@@ -144,9 +149,10 @@ class TakesHearingForHealth:
 
         def treat_as_probe_reply(envelope: Envelope) -> None:
             original_callback(envelope)
-            charter = node.replica.snapshot.charter  # The cluster's membership.
-            if member := charter and charter.member(envelope.sender):
-                # Only a probe reply proves two-way contact. Fake one. A birth is an incarnation id.
+            membership = node.replica.snapshot.charter
+            if member := membership and membership.member(envelope.sender):
+                # Only a probe reply (IAmAt) proves two-way contact, so fake one. A birth is an
+                # incarnation id. The last four fields, for bootstrapping, are placeholders.
                 answer = IAmAt(
                     asked_in=node.replica.birth,
                     asked_at=node.clock.seconds(),

@@ -1,4 +1,4 @@
-"""Finds a deliberate bug by name, and composes a server class from it and the strategy mixins."""
+"""Finds a deliberate bug by name, and composes a server class that has it."""
 
 from collections.abc import Sequence
 from difflib import get_close_matches
@@ -61,15 +61,16 @@ def find_bug(name: str) -> Bug:
 
 def compose_with(strategies: Sequence[str], bug: str | None) -> type[BaseReplicatedValue]:
     """
-    Compose a class from *strategies* with *bug*, or a correct one if *bug* is None.
+    Compose a class from *strategies* (protocol mixins) with *bug*; a correct one if *bug* is None.
 
-    The bug's mixin comes outermost; its roles and quorums replace the correct ones. Raises
-    UnknownBugError, and what :func:`multipaxos.composition.compose` raises.
+    The bug's mixin comes outermost. Its quorums and its roles (proposer, acceptor and learner)
+    replace the correct ones. Raises UnknownBugError, and whatever ``compose`` raises.
     """
     if bug is None:
         return compose(strategies)
     declared_bug = find_bug(bug)
-    correct_class = compose((*strategies, *declared_bug.needs))
+    required_strategies = declared_bug.needs
+    correct_class = compose((*strategies, *required_strategies))
     overrides: dict[str, object] = {"_has_injected_bug": True}
     if declared_bug.roles is not None:
         overrides["roles"] = declared_bug.roles

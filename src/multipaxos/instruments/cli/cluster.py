@@ -101,6 +101,7 @@ def cluster(
         raise BadInputError("--config already sets the number of servers: leave out --servers.")
     if not with_lab:
         refuse_options(LAB_SERVER_OPTIONS, "{option} needs --lab: add it, or leave out {option}.")
+    # A strategy is a mixin that adds a protocol feature. "without" removes some, "extra" adds some.
     strategy_choices = {name: for_servers[name] for name in ("master", "without", "extra")}
     strategies = check_strategies(**strategy_choices)
     if servers is None or servers == DEFAULT_SERVERS:
@@ -115,9 +116,9 @@ def cluster(
     if with_lab:
         from multipaxos.instruments.cli.cluster_lab import run_with_lab
 
-        machine_kind = for_servers["state"]
+        state_machine = for_servers["state"]
         sys.exit(
-            run_with_lab(config, options, machine_kind, port=port, opens_browser=not no_browser)
+            run_with_lab(config, options, state_machine, port=port, opens_browser=not no_browser)
         )
     interrupt_on_first_signal()
     sys.exit(_run_servers(config, options, strategies))

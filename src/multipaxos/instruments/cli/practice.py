@@ -116,6 +116,7 @@ def _check(name: str) -> None:
         record_progress(Path(), name, source, assessment.outcome)
     except OSError as error:
         click.echo(f"Your progress cannot be saved here: {error.strerror}.", err=True)
+    # This script replays the failing simulation in the lab, our browser UI.
     script = Path(f"{name}.run.txt") if assessment.script else None
     if script is not None:
         check_safe_to_overwrite(
@@ -125,7 +126,8 @@ def _check(name: str) -> None:
             script.write_text(assessment.script, encoding="utf-8")
     next_exercise = next((other for other in exercises() if not Path(f"{other}.py").exists()), "")
     print_assessment(assessment, output=output, script=script, next_exercise=next_exercise)
-    sys.exit(0 if assessment.outcome is Outcome.RIGHT else EXIT_FAILED)
+    exit_code = 0 if assessment.outcome is Outcome.RIGHT else EXIT_FAILED
+    sys.exit(exit_code)
 
 
 def _list_exercises() -> None:
@@ -182,9 +184,11 @@ def print_assessment(
             printer.print(f"Next: multipaxos practice start {next_exercise}")
         return
     printer.print(printable(assessment.headline), style=f"bold {RED}")
-    for line in assessment.story.splitlines():
+    counterexample_steps = assessment.story.splitlines()
+    for line in counterexample_steps:
         printer.print(printable(line), prefix=INDENT)
     if assessment.situation:
+        # Describe the first failed test case. Its expected and actual answers follow.
         printer.print()
         printer.print(printable(assessment.situation))
     if assessment.right:

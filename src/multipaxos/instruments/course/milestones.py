@@ -1,4 +1,4 @@
-"""The milestones of the Paxos course, and the test runs that a student's server must pass."""
+"""The milestones of the Paxos course, and the Maelstrom-style tests for a student's server."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -37,14 +37,17 @@ class Milestone:
 
     def _base_setup(self, workload: WorkloadName, seed: str) -> Setup:
         faults = () if workload == "leader" else self.faults
+        # Students may not use Maelstrom's built-in key-value services.
         return Setup(workload=workload, seed=seed, faults=faults, services=False)
 
 
 MILESTONES = (
-    Milestone(1, "One value", 15, ("delay",), {"consensus": 1000}),
-    Milestone(2, "Messages get lost", 15, NETWORK_FAULTS, {"consensus": 2000}),
-    Milestone(3, "Servers crash", 20, DEFAULT_FAULTS, {"consensus": 2000}),
-    Milestone(4, "A log", 15, DEFAULT_FAULTS, {"log": 400}),
-    Milestone(5, "A key-value store", 20, FAULTS, {"lin-kv": 300}),
-    Milestone(6, "A leader", 15, FAULTS, {"leader": 3, "log": 300, "lin-kv": 200}),
+    Milestone(1, "One value", points=15, faults=("delay",), runs={"consensus": 1000}),
+    Milestone(2, "Messages get lost", points=15, faults=NETWORK_FAULTS, runs={"consensus": 2000}),
+    Milestone(3, "Servers crash", points=20, faults=DEFAULT_FAULTS, runs={"consensus": 2000}),
+    Milestone(4, "A log", points=15, faults=DEFAULT_FAULTS, runs={"log": 400}),
+    Milestone(5, "A key-value store", points=20, faults=FAULTS, runs={"lin-kv": 300}),
+    Milestone(
+        6, "A leader", points=15, faults=FAULTS, runs={"leader": 3, "log": 300, "lin-kv": 200}
+    ),
 )

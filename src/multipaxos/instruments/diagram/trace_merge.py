@@ -1,4 +1,4 @@
-"""Reads the trace files of several servers and merges them."""
+"""Reads the traces (event logs) of several servers, and merges them for a sequence diagram."""
 
 from collections.abc import Iterator, Sequence
 from heapq import merge

@@ -3,7 +3,7 @@ Tracks all votes on each link, and checks them against the safety invariants of 
 
 It defines promised, accepted and chosen by itself, without using the code under test. Proposal
 number 1 is reserved for the master. An early vote is a pipelined acceptance: it counts only on the
-condition that the value with a given tag is chosen for the previous link.
+condition that the value with a given tag (unique id) is chosen for the previous link.
 """
 
 from collections.abc import Callable
@@ -63,7 +63,8 @@ class VoteTracker:
     def quorums_on(self, link: int, value: Link | None = None) -> QuorumTables:
         """Return the quorums in use on *link*, where *value* is voted on."""
         if isinstance(value, Founding) and value.rules is not None:
-            # The link that creates the chain needs the votes of all initial members.
+            # The link that creates the chain needs the votes of all initial members (founders).
+            # In older releases it had no replicated settings (rules), and needed only a quorum.
             return self.quorums.unanimous(tuple(uid for uid, _ in value.founders))
         return self.quorums.for_membership(self.charter_before(link))
 
@@ -153,7 +154,8 @@ class VoteTracker:
         if not recorded or not previous_link:
             return
         early_vote, _ = recorded
-        if tag_of(previous_link.value) != early_vote.after:
+        required_tag = early_vote.after
+        if tag_of(previous_link.value) != required_tag:
             action = "accepts an early request"
             why = f" although its condition is false: {proposal_id} may stand for another value now"
             self.on_violation(server_violation(ONE_VALUE_PER_NUMBER, link, uid, action, why))

@@ -20,6 +20,7 @@ OPERAND_COST = 1500
 """The cost, in estimated nanoseconds, of looking up an operand of BITOP, however short it is."""
 
 COMMANDS = DeclarationTable()
+# Decorators that register a read-only or a writing command under its syntax.
 reads = COMMANDS.reads
 writes = COMMANDS.writes
 
@@ -44,6 +45,7 @@ def _get(keyspace: Keyspace, key: str, offset: int) -> Result:
 
 
 def _set_batch(keyspace: Keyspace, key: str, batch: Sequence[Sequence[int]]) -> list[int]:
+    """Apply a *batch* of SETBITs, each an (offset, bit), to *key*; return the old bits."""
     old = keyspace.read(key)
     length = max(offset for offset, _ in batch) // 8 + 1
     check_length(keyspace, length)
@@ -59,6 +61,7 @@ def _set_batch(keyspace: Keyspace, key: str, batch: Sequence[Sequence[int]]) -> 
             string[index] ^= mask
             has_changed = True
     if has_changed:
+        # *added* is an upper bound on the number of changed bytes.
         keyspace.write(key, bytes(string), added=len(string))
     return old_bits
 
@@ -132,6 +135,7 @@ _OPERATIONS = {"AND": and_, "OR": or_, "XOR": xor}
 def _combine(keyspace: Keyspace, operation: str, destination: str, *key_names: str) -> Result:
     if operation == "NOT" and key_names[1:]:
         raise CommandFailedError("ERR BITOP NOT must be called with a single source key.")
+    # Unlike add_cost(), this also counts towards the cost limit of a single command.
     keyspace.add_command_cost(OPERAND_COST * len(key_names))
     length = max(map(keyspace.length, key_names))
     keyspace.add_command_cost(BYTE_COST * length * (len(key_names) + 1))

@@ -56,6 +56,7 @@ _CONVERTERS = {"template": _parse_pattern, "offset": parse_int, "count": parse_i
 
 
 def _pattern_prefixes(_key: str, *clauses: Clause) -> list[str]:
+    """Return the prefixes of the keys that BY and GET may read. A clause is one parsed option."""
     patterns = (clause[1] for clause in clauses if clause[0] in ("BY", "GET"))
     return [text_of(pattern.prefix) for pattern in patterns if pattern.star]
 
@@ -151,9 +152,9 @@ def _look_up(keyspace: Keyspace, pattern: KeyPattern, element: str) -> str | Non
     if pattern.star:
         name = pattern.prefix + _to_bytes(keyspace, element) + pattern.suffix
         # Cut a very long name to save time. The result is the same, because the cut name is still
-        # too long to be a key.
+        # too long to be a key, at up to 4 bytes per character.
         name = name[: 4 * KEY_CHARACTERS_MAX + 1]
-        byte_cost = 1 if name.isascii() else ESCAPE_COST
+        byte_cost = 1 if name.isascii() else ESCAPE_COST  # text_of() escapes invalid UTF-8.
         keyspace.add_command_cost(LOOKUP_COST + len(name) * byte_cost)
         key = text_of(name)
         if not pattern.field:

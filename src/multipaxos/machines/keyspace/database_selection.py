@@ -1,4 +1,4 @@
-"""Lets the working copy of a state switch between its databases, like Redis's SELECT."""
+"""Lets the mutable copy of the replicated state switch between databases, like Redis's SELECT."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, TypeAlias
@@ -30,7 +30,7 @@ which the database has grown.
 
 
 class DatabaseSelection(WorkingCopy):
-    """The part of the keyspace that selects a database. The other parts see only that database."""
+    """A base class of ``Keyspace`` that selects a database. Other code sees only that database."""
 
     database = 0
     """The number of the selected database. Between two commands, it is 0."""
@@ -38,8 +38,8 @@ class DatabaseSelection(WorkingCopy):
     """By how many bytes the other databases have grown. ``growth_bytes`` includes this amount."""
     key_index: KeyIndex | None
     """
-    An index of the selected database's keys that must be found quickly, such as the held locks
-    that FLUSHDB keeps. None if no such index is available.
+    An index of the selected database's keys that must be found quickly, such as those of held
+    distributed locks, which our FLUSHDB keeps. None if no such index is available.
     """
     _sized_state: SizedState | None
     """The initial state together with its size; None if the caller did not supply the size."""
@@ -83,7 +83,7 @@ class DatabaseSelection(WorkingCopy):
         """
         previous = self.database
         for qualified_key in qualified_keys:
-            if self.encoding.has_databases:
+            if self.encoding.has_databases:  # Older storage formats have only database 0.
                 database, key = split_qualified_key(qualified_key)
             else:
                 database = 0

@@ -23,7 +23,7 @@ class WorkingCopy(CommandCostMeter):
     time: int
     """The time at which the commands run, in microseconds of the clock that all servers share."""
     encoding: Encoding
-    """How the version of the commands that is in use stores bytes as text."""
+    """How the current version of the state machine stores bytes as strings."""
     growth_bytes = 0
     """By how many bytes the state has grown so far; negative if it has shrunk."""
     peak_growth_bytes = 0
@@ -62,7 +62,8 @@ class WorkingCopy(CommandCostMeter):
         """
         Return the text that is stored for *key*; None if the key is missing or has expired.
 
-        The result is the value of a Redis string, or the header of a collection.
+        The result is the value of a Redis string, or the header of a collection (such as a hash).
+        A collection's elements are in a tree, whose nodes are entries too.
         """
         entry = self._entries.get(key)
         return value_at_time(self.time, entry) if type(entry) is tuple else entry

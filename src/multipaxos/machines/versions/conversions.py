@@ -67,6 +67,7 @@ def is_old_version(machine: StateMachine) -> bool:
 
     If so, :func:`upgrade_output` must convert its results before clients see them.
     """
+    # Both built-in machines store keys. The "register" also lets commands omit the key.
     return machine.version < NEWEST_VERSION and machine.kind in ("dictionary", "register")
 
 
@@ -78,6 +79,7 @@ def predates_base64(machine: StateMachine) -> bool:
 def downgrade_command(machine: StateMachine, command: Command) -> Command:
     """Return a client's *command* in a form that the version of *machine* knows."""
     if machine.version < SinceVersion.VALUE_LIMITS:
+        # Servers append the maximum size of a value to commands, which older versions do not parse.
         command = without_size_limits(command)
     return tuple(map(as_escaped, command)) if predates_base64(machine) else command
 
@@ -235,6 +237,7 @@ def _with_base64_keys(entries: Entries, escaped: list[str]) -> Entries:
 
 
 def _rename_lease_key(entry: Entry, new_names: dict[str, str]) -> Entry:
+    """Rename the key that *entry* expires with (its lease key), if that is in *new_names*."""
     match entry, expiry_of(entry):
         case (value, expires_at, _, *rest), (_, str(lease_key)) if lease_key in new_names:
             return (value, expires_at, new_names[lease_key], *rest)

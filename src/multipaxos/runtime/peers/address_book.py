@@ -55,7 +55,7 @@ class AddressBook:
         """The members' addresses as the chain records them."""
         self._former_members: tuple[Address, ...] = ()
         """
-        The addresses of the servers that were members before a recovery or a restore.
+        The members' addresses before a restore from backup, or a forced recovery after quorum loss.
 
         These servers are sent nothing but notices that their chain has been replaced; see
         :mod:`.removal_notices`.
@@ -109,7 +109,7 @@ class AddressBook:
         self.cached_addresses.clear()
 
     def set_former_members(self, addresses: tuple[Address, ...]) -> None:
-        """Store the *addresses* of the servers that were members before a recovery or restore."""
+        """Store the *addresses* of the members from before a restore or a forced recovery."""
         if addresses != self._former_members:
             self._former_members = addresses
             self._update_resolver()
@@ -136,7 +136,7 @@ class AddressBook:
         return tuple(dict.fromkeys(targets))
 
     def former_destinations(self) -> list[SocketAddress]:
-        """Return the IP address and port of each member from before a recovery or restore."""
+        """Return the IP address and port of each former member."""
         return [
             resolved
             for address in self._former_members

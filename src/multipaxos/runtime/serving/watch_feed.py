@@ -154,6 +154,7 @@ class WatchFeed:
         for change in self.log.changes_since(self._next_number):
             # Skip changes up to the position where the watch begins. A lagging server may apply
             # such changes after the watch has begun.
+            # The key is None if the state machine holds a single value instead of keys.
             is_wanted = (
                 is_watched(change.key, key, prefix, self.watch.database)
                 and change.position > self.watch.position
@@ -205,7 +206,8 @@ class WatchFeed:
         position = map(resp.integer, change.position)
         unprefixed_key = change.key and split_qualified_key(change.key)[1]
         if self.watch.uses_register_machine and not unprefixed_key:
-            unprefixed_key = None  # The register's unnamed value is reported without a key.
+            # That state machine lets commands omit the key, and stores their value under "".
+            unprefixed_key = None
         key = self.encoding.bulk(unprefixed_key)
         push = resp.array([resp.bulk("change"), *position, key, resp.bulk(value)])
         if len(push) < WRITE_BATCH_BYTES:
@@ -217,5 +219,6 @@ def _encoding_cost(value: object) -> int:
     """Estimate how many nanoseconds it takes to encode *value*, a key or a value."""
     if not isinstance(value, str):
         return 0
+    # Other strings may contain escaped bytes, which are slower to convert.
     cost_per_character = 2 if is_plain_ascii(value) else ESCAPE_COST
     return len(value) * cost_per_character

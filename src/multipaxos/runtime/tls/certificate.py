@@ -132,6 +132,7 @@ def _load(files: TlsFiles) -> tuple[Context, datetime]:
         )
     key_file = files.key_file or files.certificate_file
     certificates, _ = read_certificate_and_key(files.certificate_file, key_file)
+    # Both CAs sign client certificates, but only client_ca_file makes a certificate mandatory.
     client_cas = [path for path in (files.client_ca_file, files.user_ca_file) if path is not None]
     for path in client_cas:
         read_certificates(path)

@@ -30,6 +30,7 @@ class RunHistory:
     crashes: int = 0
     disk_losses: int = 0
     handovers: int = 0
+    """The number of leadership transfers."""
     timer_firings: int = 0
     retries: int = 0
     calls: tuple[CallState, ...] = ()

@@ -1,5 +1,5 @@
 """
-The roles model: every order of events among a few servers that agree on one value.
+The model checker's model of single-decree Paxos, with its roles: proposer, acceptor and learner.
 
 The servers are real :class:`composable_paxos.PaxosInstance` objects, possibly with an injected bug.
 A client may ask a proposer for a value, a proposer may time out and begin another round, a message
@@ -9,8 +9,8 @@ may arrive, and a server may crash and restart from its disk.
 order and any number of times. That covers loss (never delivered), delay, reordering and
 duplication. No message is forged or altered.
 
-**Messages to oneself** are delivered at once, as in the real
-:class:`~multipaxos.chain.position.ChainPosition`. Paxos allows any delay, including none.
+**Messages to oneself** are delivered at once, as in a real server. Paxos allows any delay,
+including none.
 
 **Saving** happens at the end of each event, before anything is sent. A crash during an event
 therefore equals a crash before it. Being down equals receiving nothing for a while, so a crash and
@@ -135,6 +135,7 @@ class RolesModel(Model[int, Event]):
             while bits:
                 bit = bits & -bits
                 bits ^= bit
+                # Bit masks: what changes in the server's local state, and the messages it sends.
                 event, flipped, sent = effects[bit]
                 after = (state ^ flipped) | sent
                 # An answer that was sent before changes nothing.
@@ -155,6 +156,7 @@ class RolesModel(Model[int, Event]):
 
     @override
     def violation(self, state: int) -> InvariantViolation | None:
+        # LINK is the number under which this model reports its only Paxos instance.
         for table in self.state_tables:
             violating = table.violating_states
             if violating and state >> table.shift & LOCAL_STATE_MASK in violating:

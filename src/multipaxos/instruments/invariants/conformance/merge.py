@@ -21,7 +21,7 @@ from multipaxos.instruments.invariants.conformance.trace_files import (
 from multipaxos.trace import TraceEvent
 
 EVENTS_TRACED_WITH_SAVE: frozenset[str] = frozenset({"chosen", *(kind.value for kind in EventKind)})
-"""The events that a server traces together with a save, before it sends anything."""
+"""The events that a server traces together with a write to disk, before it sends anything."""
 
 
 class CausalMerge:
@@ -94,10 +94,11 @@ class MergedTrace:
         lines = all_lines(trace_files)
         self._has_one_clock = len(clocks) == 1
         self._adds_chosen_events = all(line.event.kind != "chosen" for line in lines)
+        clock = clocks[0] if self._has_one_clock else "order of causes"
         fields = {
             **lines[0].event.fields,
             "servers": list(servers),
-            "clock": clocks[0] if self._has_one_clock else "order of causes",
+            "clock": clock,
             "about": {"merged": [str(trace_file.path) for trace_file in trace_files]},
         }
         begin = min(line.event.seconds for line in lines) if self._has_one_clock else 0.0
@@ -120,5 +121,6 @@ class MergedTrace:
             index -= 1
         seconds = self.events[index - 1].seconds
         server = chosen.acceptors[-1]
-        event = TraceEvent(seconds=seconds, server=server, kind="chosen", fields=chosen.traced)
+        trace_fields = chosen.traced
+        event = TraceEvent(seconds=seconds, server=server, kind="chosen", fields=trace_fields)
         self.events.insert(index, event)

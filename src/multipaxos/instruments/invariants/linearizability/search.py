@@ -34,7 +34,8 @@ EXPLAINED_STEPS_MAX = 3
 
 INSERTION_LENGTH_LIMITS = (1, 2, 4, None)
 """
-Limits on consecutive operations of unknown outcome; the next limit is tried if one fails.
+Limits on the length of an *insertion*: a sequence of indeterminate operations (of unknown outcome)
+that is placed before a completed operation. The next limit is tried if one fails.
 
 A limit of 1 is usually enough, and longer sequences have far more orders to try.
 """
@@ -181,6 +182,7 @@ class _Search:
                 )
             if dead_end is None or length_max is None or length_max >= len(self.indeterminate):
                 return dead_end
+        # Unreachable, because the last of the INSERTION_LENGTH_LIMITS ("detours") is None.
         raise AssertionError("the last of the DETOURS is no limit")
 
     def _run(self, length_max: int | None) -> DeadEnd | None:

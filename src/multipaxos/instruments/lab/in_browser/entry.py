@@ -1,5 +1,5 @@
 """
-The entry point under Pyodide: handles the web UI's API requests inside the browser.
+The entry point under Pyodide: handles the API requests of the lab, our web UI, inside the browser.
 
 The package's files are not available there. The site's build therefore calls :func:`warm_caches`
 before it takes the snapshot of Python's memory that the browser loads.
@@ -35,12 +35,14 @@ def answer(name: str, body: str) -> tuple[str, int]:
 
 
 def warm_caches() -> None:
-    """Cache what comes from files: the rules' code, the scenarios, the exercises, the page."""
+    """Cache what comes from files: code excerpts, scenarios, tutorial, exercises and the page."""
+    # The UI explains each rule of Paxos, and each deliberate bug, with an excerpt of its code.
     for rule in (*RULES.values(), *map(bug_as_rule, BUGS.values())):
         rule.plain()  # Converting a rule to JSON loads its source code.
-    for name in ("opened", "catalogue", "exercises", "export"):
-        SERVICE.call(name, {})
-    chapters()
+    # "opened" returns the simulation that the UI shows first.
+    for endpoint in ("opened", "catalogue", "exercises", "export"):
+        SERVICE.call(endpoint, {})
+    chapters()  # Parses the tutorial.
     for name, exercise in exercises().items():
         # Loading an exercise's starter code imports the modules that its solutions need.
         Solution(f"{name}.py", exercise.skeleton, exercise.functions)

@@ -2,8 +2,8 @@
 Simulate a chapter of the story (the interactive tutorial), and convert it to JSON for its page.
 
 A frame is one slide, and shows an instant of a simulation run. ``3.4`` names a frame of chapter 3,
-and ``3.4a1`` the first frame of the first answer to its question. The directive ``dare`` sets the
-reader a challenge, and ``drag`` adds a slider.
+and ``3.4a1`` the first frame of the first answer to its question. Directives in the chapter's file
+control the display: ``dare`` sets the reader a challenge, and ``drag`` adds a slider.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -47,7 +47,7 @@ class ExecutedFrame:
         self.frame = frame
         self.run = run
         self.previous = previous
-        """The frame whose last scene this frame starts from."""
+        """The frame whose last scene (picture of the cluster) this frame starts from."""
         self.branch_suffix = branch_suffix
         """The position within a wrong answer, such as ``a1``; empty in the main story."""
         self.transitions = run.run_frame(frame)
@@ -106,7 +106,7 @@ def chapter_to_json(chapter: Chapter, story: Sequence[Chapter]) -> Mapping[str, 
         frame_json |= _navigation_entry(navigation, executed, name, [*executed_frames])
         frame_json["run"] = runs.index(executed.run)
         frame_json["since"] = names[executed.previous] if executed.previous else None
-        if executed.frame.view == "rules":
+        if executed.frame.view == "rules":  # This frame lists all the rules of Paxos in the story.
             frame_json["rules"] = list(rule_index(story))
         frames.append(frame_json)
     return {
@@ -215,24 +215,27 @@ def _frame_to_json(executed: ExecutedFrame) -> dict[str, Any]:
         if transition != {"scene": before["scene"]}
     ]
     slider_name = "".join(frame.directive_arguments("drag"))
+    code_excerpts = [method_excerpt(name) for name in frame.directive_arguments("code")]
+    slider = _slider_to_json(executed, slider_name) if slider_name in SLIDERS else None
     extras = {
         "note": frame.note,
-        "code": [method_excerpt(name) for name in frame.directive_arguments("code")],
+        "code": code_excerpts,
         "dare": "".join(frame.directive_arguments("dare")),
         "drag": slider_name,
-        "slider": _slider_to_json(executed, slider_name) if slider_name in SLIDERS else None,
+        "slider": slider,
     }
     return {
         "words": frame.text,
-        "beats": [transitions[0], *changes],
+        "beats": [transitions[0], *changes],  # The steps of the animation.
         "at": executed.event_count,
-        "offers": executed.menus,
+        "offers": executed.menus,  # The moves that the reader can make.
         "look": _display_options(frame),
     } | {name: extra for name, extra in extras.items() if extra}
 
 
 def _display_options(frame: Frame) -> dict[str, Any]:
     """Return how the page is to draw *frame*."""
+    # "around B C: label" outlines a group of servers, and "look at B" highlights a server.
     groups = [directive.partition(": ") for directive in frame.directive_arguments("around")]
     return {
         "around": [members.split() for members, _, _ in groups],
@@ -241,9 +244,9 @@ def _display_options(frame: Frame) -> dict[str, Any]:
             uid for directive in frame.directive_arguments("look") for uid in directive.split()[1:]
         ],
         "view": frame.view,
-        "isPlain": bool(frame.directive_arguments("plain")),
-        "hasClocks": "without clocks" not in frame.directives,
-        "hasStars": "without stars" not in frame.directives,
+        "isPlain": bool(frame.directive_arguments("plain")),  # Labels avoid Paxos terms.
+        "hasClocks": "without clocks" not in frame.directives,  # Clocks show leases.
+        "hasStars": "without stars" not in frame.directives,  # Stars mark chosen values.
     }
 
 
@@ -253,7 +256,7 @@ def _slider_to_json(executed: ExecutedFrame, name: str) -> dict[str, Any]:
     for value in slider.values:
         run = slider.replay(executed.run, executed.frame, value)
         scene = run.observer.current_scene()
-        scene["under_way"] = []
+        scene["under_way"] = []  # Show no messages in flight.
         positions.append(
             {
                 "value": f"{value} {slider.unit}",
@@ -272,7 +275,9 @@ def _format_script(run: StoryRun, title: str) -> str:
 
 def _cleanup_command(run: StoryRun) -> str:
     """Return a command that hides the messages the story never drew from the run's full diagram."""
-    return "" if run.frames[-1].directive_arguments("dare") else f"drop all{CLEANUP_MARKER}\n"
+    if run.frames[-1].directive_arguments("dare"):
+        return ""
+    return f"drop all{CLEANUP_MARKER}\n"
 
 
 def _keep_relevant_messages(transition: Transition, executed: ExecutedFrame) -> Transition:

@@ -63,6 +63,7 @@ class LabResource(Resource):
             return error_response(
                 HTTPStatus.METHOD_NOT_ALLOWED, "The lab's pages can be read only."
             )
+        # The story is the interactive Paxos tutorial.
         pages = {"/": self._service.first_page, "/lab": "index.html", "/story": "story.html"}
         if path not in pages:
             return error_response(HTTPStatus.NOT_FOUND, "The lab has no such page.")

@@ -109,6 +109,7 @@ class Proposer:
 class Retrying(Resolving):
     """Drives a link to a decision, with the timing of retry.py."""
 
+    # This mixin directly follows the catch-up mixin, "sync", in the method resolution order.
     strategy = Strategy(inside="sync")
     solution: Solution
 
@@ -261,6 +262,7 @@ def _describe_longest_wait(solution: Solution) -> str:
 
 
 def _variations() -> Iterator[Case]:
+    """Yield further test cases, which catch a solution that hard-codes the expected answers."""
     yield Case(
         situation="A round has just been lost.",
         ask=lambda solution: _format_actions(_ProposerHarness(solution, 0).lose_round().actions),
@@ -348,7 +350,9 @@ EXERCISE = Exercise(
     ),
     variations=_variations,
     mixin=Retrying,
-    settings=("without resolution",),
+    settings=("without resolution",),  # Turn off Resolving, the built-in mixin for retries.
+    # In these scripts, "ann/1" is request 1 of the client Ann, and "flow" turns on automatic
+    # delivery. *otherwise* is the message for a failed "expect".
     attacks=(
         Run(
             script="""

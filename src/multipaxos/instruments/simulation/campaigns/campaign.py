@@ -7,7 +7,7 @@ number, and the results of earlier generations.
 
 Each run is described by a ``RunPlan``. These of its fields are set here, among others:
 
-- ``without``: the disabled strategies (mixins that each add one protocol feature).
+- ``without`` and ``extra``: the disabled and added strategies (mixins with one protocol feature).
 - ``variety``: the seed for swarm testing, which randomizes settings and limits.
 - ``focus``: the fault profile, a set of faults that target one part of the protocol.
 - ``founded``: whether the cluster starts out bootstrapped.
@@ -77,7 +77,7 @@ FAULT_PROFILE_FIELDS = ("focus", "variety", "seconds")
 REDIS_RUN_PROBABILITY = 0.45
 """
 The probability that an eligible run has simulated Redis clients, which talk to the real server and
-proxy code. Other runs have simple clients that call the protocol directly.
+Redis proxy code. Other runs have simple clients that call the protocol directly.
 """
 REDIS_RUN_FIELDS = (*FAULT_PROFILE_FIELDS, "clients", "spares", "inherited", "extra", "bug")
 """
@@ -169,7 +169,8 @@ class Combination:
     @property
     def name(self) -> str:
         """A short label for a table."""
-        words = ["master" if self.master else "plain", str(self.servers)]
+        mode = "master" if self.master else "plain"
+        words = [mode, str(self.servers)]
         words += [f"no {name}" for name in self.without]
         return ", ".join(words)
 
@@ -179,14 +180,14 @@ COMBINATIONS = (
     Combination(master=True),
     Combination(servers=5),
     Combination(servers=5, master=True),
-    Combination(master=True, without=("reads",)),
-    Combination(master=True, without=("forwarding",)),
-    Combination(master=True, without=("master",)),
+    Combination(master=True, without=("reads",)),  # No local reads under the lease.
+    Combination(master=True, without=("forwarding",)),  # No forwarding of requests to the master.
+    Combination(master=True, without=("master",)),  # No election, but optimizations like batching.
 )
 """
 The combinations to test: with and without a master, and with single optional strategies left out.
 
-All include the strategies "resolution" and "sync", without which a cluster may never answer.
+All include "resolution" (retries) and "sync" (catch-up), without which a cluster may never answer.
 """
 
 
@@ -298,10 +299,10 @@ class CampaignPlan:
 
     def _with_redis_clients(self, plan: RunPlan) -> RunPlan:
         """
-        Return *plan* with Redis clients added.
+        Return *plan* with Redis clients added, which the fault profile "service" does.
 
-        If the plan has no faults, raise its fault level to "rough", provided that the campaign
-        includes that level.
+        If the plan has no faults, raise its fault level to "rough", the lowest with faults,
+        provided that the campaign includes that level.
         """
         needs_faults = plan.faults == "none" and "rough" in self.levels
         faults = "rough" if needs_faults else plan.faults
@@ -478,7 +479,7 @@ class RunReport:
         return self.violation is not None or self.exception_traceback is not None
 
 
-@collecting_seldom()
+@collecting_seldom()  # Runs the garbage collector less often.
 def execute_run(
     run: CampaignRun,
     *,
@@ -490,7 +491,7 @@ def execute_run(
 
     *disk_factory_for* takes a plan and returns a factory for the servers' disks. *messengers* is a
     factory for the servers' real message encoders and address books. It is used only in runs that
-    have a simulated administrator.
+    have a simulated operator.
     """
     collector = StatisticsCollector()
     random_run = RandomRun(

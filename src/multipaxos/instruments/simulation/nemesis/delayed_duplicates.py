@@ -54,13 +54,15 @@ class DelayedDuplicates:
         network = self.cluster.network
         message = envelope.message
         path = (envelope.sender, envelope.receiver)
-        if self.cluster.time.now >= self._until or not network.wires.carry(*path):
+        is_reachable = network.wires.carry
+        if self.cluster.time.now >= self._until or not is_reachable(*path):
             return
         kind = type(message).__name__
         link = envelope.instance
         if self._should_duplicate(kind):
             extra_seconds = skew_toward_zero(self._rng.random(), self._delay_seconds_max)
-            delay_seconds = network.weather.delay_seconds_min + extra_seconds
+            network_conditions = network.weather
+            delay_seconds = network_conditions.delay_seconds_min + extra_seconds
             network.repeat(envelope, delay_seconds=delay_seconds)
         self._resend_old_votes(envelope)
         if isinstance(message, (FetchPart, SnapshotPart)):

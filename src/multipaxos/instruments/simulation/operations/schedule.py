@@ -11,8 +11,8 @@ from random import Random
 
 FIRST_STEP_NUMBER = 2_000_001
 """
-The number of the first step. It is above that of any fault, because --keep-faults selects both
-faults and steps by number.
+The number of the first step. It is above that of any fault, because the simulator's option
+--keep-faults, which replays only part of a run, selects both faults and steps by number.
 """
 
 MEAN_INTERVAL_SECONDS = 2.0
@@ -25,7 +25,7 @@ INCLUDE_KIND_PROBABILITY = 0.7
 class StepKind(StrEnum):
     """What an operator does. ``Runbook`` has a method of the same name for each kind."""
 
-    GROW = "grow"
+    GROW = "grow"  # Add members.
     REMOVE = "remove"
     REPLACE = "replace"
     MOVE = "move"  # Give a member another address.
@@ -35,7 +35,7 @@ class StepKind(StrEnum):
     RESTART = "restart"
     LOAD = "load"  # Make many writes while one server is down.
     LARGE_VALUES = "large values"
-    WIPE = "wipe"
+    WIPE = "wipe"  # Erase a server's disk.
     BACK_UP = "back up"
     RESTORE = "restore"
     RECOVER = "recover"  # Force a new cluster after the loss of a quorum.

@@ -67,5 +67,5 @@ def check_failover(
             f"writes resume only {elapsed_seconds:.1f} s after the master's death, "
             f"not in {limit_seconds:g} s"
         )
-        raise InvariantViolation(NO_NEEDLESS_WAIT, None, message)
+        raise InvariantViolation(NO_NEEDLESS_WAIT, link=None, explanation=message)
     cluster.start(master.uid)

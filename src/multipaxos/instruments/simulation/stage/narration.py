@@ -1,4 +1,4 @@
-"""Turns trace events into lines of text. Scenarios store their expected traces in this form."""
+"""Turns trace events into lines of text, as the golden files of scripted simulations store them."""
 
 from typing import Any
 
@@ -8,9 +8,9 @@ from multipaxos.trace.descriptions.messages import describe_message
 
 HIDDEN_EVENTS = frozenset(
     {
-        "trace",
+        "trace",  # The header of a trace.
         "delivered",
-        "returned",
+        "returned",  # A client has received its reply.
         "duplicated",
         "timer cancelled",
         "wires",  # A change of the blocked network paths.
@@ -18,7 +18,7 @@ HIDDEN_EVENTS = frozenset(
         "clock rate",
     }
 )
-"""The kinds of event that are not shown, because they repeat a command or another event."""
+"""The kinds of event that are not shown, because they repeat a script's line or another event."""
 
 SHOWN_TIMERS = frozenset({"backoff"})
 """Timers that are shown when set, because their lengths are random."""

@@ -30,6 +30,7 @@ from multipaxos.trace.descriptions.values import (
 
 _BASE = "multipaxos.chain.replicated_value:BaseReplicatedValue"
 
+# The UI shows the source of each rule's *function*; *mark* is a substring of the relevant line.
 RULES = (
     Rule(
         id="chosen",
@@ -193,7 +194,7 @@ def why_chosen(context: EventContext) -> RuleExplanation:
             f"for chosen, and another value may still be. {RULE_BROKEN_MARKER}"
         )
     guarantee = "No other value can be chosen for it any more"
-    if context.cluster.bug is not None:
+    if context.cluster.bug is not None:  # A bug was injected on purpose.
         guarantee = "If all rules were kept, no other value could be chosen for it any more"
     return "chosen", (
         f"{paragraph}That is a quorum ({context.format_accept_quorum()}), so "
@@ -259,8 +260,11 @@ def _describe_earlier_choice(context: EventContext, link: int) -> str:
         )
     if not context.cluster.is_timed:
         return " It was chosen before."
-    elapsed_seconds = context.event.seconds - context.causes.events[chosen[0].place].seconds
-    return f" It was chosen {elapsed_seconds * 1000:.1f} ms earlier." if elapsed_seconds > 0 else ""
+    chosen_event = context.causes.events[chosen[0].place]
+    elapsed_seconds = context.event.seconds - chosen_event.seconds
+    if elapsed_seconds > 0:
+        return f" It was chosen {elapsed_seconds * 1000:.1f} ms earlier."
+    return ""
 
 
 def why_learned(context: EventContext) -> RuleExplanation:

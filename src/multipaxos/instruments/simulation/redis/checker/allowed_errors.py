@@ -1,9 +1,8 @@
 """
 The errors that simulated clients may get although a single Redis would give none.
 
-Any other error that Redis would not give violates the invariant NoInterruption (I18 in
-docs/reference/invariants.md). A *run* is one simulation, and a *call* is one command or one
-transaction that a client has sent.
+Any other error that Redis would not give fails the *run* (one simulation). A *call* is one command
+or one transaction that a client has sent, directly to a server or through our Redis proxy.
 """
 
 from collections.abc import Iterator
@@ -61,8 +60,9 @@ class AllowedErrors:
         substrings = list(self.limit_errors)
         if self.began_on_old_version:
             substrings.extend(UPGRADE_ERRORS)
-        # NOPERM is allowed only for SELECT, subscriptions and MULTIPAXOS WATCH. For any other
-        # command, the reference model predicts whether it is permitted.
+        # NOPERM is allowed only for SELECT, subscriptions and our change feed, MULTIPAXOS WATCH.
+        # For any other command, the reference model predicts whether it is permitted. Only the
+        # ACL user "limited" lacks permissions.
         arguments = call.requests[0]
         is_change_watch = arguments[:2] == WATCH_CHANGES
         is_unpredicted = arguments[0].endswith((b"SELECT", b"SUBSCRIBE")) or is_change_watch
@@ -105,8 +105,8 @@ class AllowedErrors:
 
         A server that applies every link itself forgets no result.
         """
-        # A request may already be old on arrival: a client of MULTIPAXOS PROPOSE states when it
-        # first sent the request, and a proxy may have tried another server first.
+        # A request may already be old on arrival: with our command MULTIPAXOS PROPOSE, a client
+        # states when it first sent the request, and a proxy may have tried another server first.
         may_be_proxy_retry = call.connection.route.endpoint in self.retrying_proxies
         may_be_old = may_be_proxy_retry or call.requests[0][:2] == PROPOSE
         is_old = may_be_old and NOT_PROPOSED.reason in error

@@ -1,4 +1,4 @@
-"""Picks at random one of the forms that a usage line, such as ``LPOP key [count]``, allows."""
+"""Picks at random a form that a Redis command's syntax, such as ``LPOP key [count]``, allows."""
 
 from collections.abc import Iterator
 from random import Random
