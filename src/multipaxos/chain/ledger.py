@@ -3,6 +3,7 @@ Pure functions that apply a decided link to the replicated state.
 
 They run the link's updates (client requests) on the state machine, deduplicate them by client
 session, and maintain the charter: the cluster's members and its replicated settings (``Rules``).
+Our Redis proxies, which send requests for many clients, have a separate table of sessions.
 """
 
 from collections.abc import Mapping, Sequence
@@ -132,7 +133,8 @@ def recorded_outcome(
     """
     Return the outcome of *update* in the links so far; None if it is certainly not in them.
 
-    The other arguments are fields of the current :class:`Snapshot`.
+    The other arguments are fields of the current :class:`Snapshot`. If the client's session may
+    have been evicted, the outcome is unknown (``FORGOTTEN``).
     """
     client, sequence = update.request_id
     session = sessions.get(client)
@@ -169,7 +171,7 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
     proxies = snapshot.proxies
     # After deletions, dict() would reinsert a thousand sessions one by one. copy() does not.
     sessions = old_sessions.copy() if type(old_sessions) is dict else dict(old_sessions)
-    time = snapshot.time + link.passed
+    time = snapshot.time + link.passed  # The replicated clock advances, in microseconds.
     # Only a request that was in flight when the rules last changed can have been encoded for an
     # older version of the state machine.
     if charter is None:
@@ -177,7 +179,7 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
         rules_changed_at = -1
     else:
         rules = charter.rules
-        rules_changed_at = charter.since or -1
+        rules_changed_at = charter.since or -1  # A link number.
     machine = newest_machine.of_version(rules.machine_version)
     quota_mib = rules.quota_mib
     outcomes: list[tuple[RequestID, Outcome]] = []
@@ -210,7 +212,7 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
                 executed += (command,)
             outcome = Chosen(link=number, result=result)
         elif outcome is None:
-            if command[0] == MULTIPAXOS:
+            if command[0] == MULTIPAXOS:  # A change of the members or the settings.
                 charter, result = apply_charter_command(charter, number, command)
             elif update.since <= rules_changed_at and has_outdated_encoding(machine, command):
                 result = VERSION_SWITCHED
@@ -237,7 +239,9 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
         outcomes.append((request_id, outcome))
     value = sized_state.state
     touched_keys = machine.keys_of_all(executed)
+    # The marker stays the same while writes only add strings or replace short ones, without TTLs.
     only_overwrites = sized_state.change_marker is initial.change_marker
+    # After FLUSHDB or FLUSHALL, this has the flushed databases and the keys that may be written.
     flushed = flush_changes(machine, executed, sized_state) if touched_keys is None else None
     digest = snapshot.digest
     if executed:
@@ -253,9 +257,9 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
         forgotten_before=forgotten_before,
         digest=0 if charter is None else digest,
         time=time,
-        tag=link.tag,
+        tag=link.tag,  # The id by which a pipelined vote on the next link refers to this link.
         proxies=proxies,
-        known=sized_state,
+        known=sized_state,  # Caches the size.
         # The keys whose expiry may have changed.
         retimed=() if only_overwrites else flushed or touched_keys,
     )
@@ -270,6 +274,7 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
         after=value,
         keys=touched_keys,
         has_only_small_overwrites=only_overwrites,
+        # Large collections are stored in pages.
         replaced_page_bytes=max(0, sized_state.replaced_bytes - initial.replaced_bytes),
     )
     if flushed:
@@ -283,7 +288,7 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
 
 
 def _read_in_link(machine: StateMachine, state: State, read: Command, time: int) -> Result:
-    """Execute *read*. It gets a write's cost limit only if it could not be a local read."""
+    """Execute *read*. It may take as long as a write only if it must go through the chain."""
     read_machine = machine.at(time) if needs_link(read) else for_quick_reads(machine, time)
     return apply_safely(read_machine, state, read)[1]
 

@@ -63,6 +63,7 @@ class Update:
 FORGOTTEN = Unknown(
     reason="it waited so long that servers may have forgotten it", code=Code.FORGOTTEN
 )
+"""The outcome of a request whose session may have been evicted, so a duplicate would go unseen."""
 NOT_PROPOSED = Unknown(
     reason=f"{FORGOTTEN.reason}; this time it was not proposed", code=Code.NOT_PROPOSED
 )
@@ -86,8 +87,9 @@ class Founding:
 
     *founders* are all configured servers. *machine_kind* is the kind of state machine. *rules* are
     the replicated settings; None if an older release created the chain. *succeeds* is the chain
-    that this chain replaces after a disaster recovery or a restore. For an independent copy, it is
-    an id that no chain has; see :mod:`multipaxos.chain.successor_chains`.
+    that this chain replaces after a restore from a backup, or a forced recovery after quorum loss.
+    For a clone that runs beside the original, it is an id that no chain has; see
+    :mod:`multipaxos.chain.successor_chains`.
     """
 
     chain_id: str
@@ -128,7 +130,7 @@ class NewMaster:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Nothing:
-    """A no-op that closes an instance."""
+    """A no-op that closes an instance: the run of Paxos that decides one link."""
 
 
 Link: TypeAlias = Founding | Updates | NewMaster | Nothing
@@ -156,6 +158,7 @@ def has_large_request(link: Link | None) -> bool:
 
 def has_no_reconfiguration(updates: Iterable[Update]) -> bool:
     """Return whether *updates* leave the chain's members and rules as they are."""
+    # Every reconfiguration is a subcommand of MULTIPAXOS.
     return MULTIPAXOS not in map(_name_of, map(_command_of, updates))
 
 
@@ -199,13 +202,14 @@ class Snapshot:
     tag: str = ""
     """The tag of the newest Updates link."""
     proxies: ProxySessions | None = None
-    """The sessions of proxies; None until a proxy has written."""
+    """The sessions of our Redis proxies, which act for many clients; None until one has written."""
+    # DERIVED fields are never saved or sent.
     known: SizedState | None = field(default=None, compare=False, repr=False, metadata=DERIVED)
     """*value*, or an older state, together with its size; None until one has been measured."""
     retimed: tuple[str, ...] | FlushChanges | None = field(
         default=None, compare=False, repr=False, metadata=DERIVED
     )
-    """The keys whose expiry the newest updates may have changed; None for any."""
+    """The keys or flushed databases whose TTLs the newest updates may have changed; None: any."""
 
     def replaced(self, **fields: Any) -> Self:
         """Return a copy with these *fields* changed."""
@@ -269,9 +273,9 @@ class Backup:
 
     The new chain continues at *instance*, far above the old links, so clients never see a link
     number twice. It starts without client sessions, and keeps up to *sessions_max*. *quota_mib* is
-    0 if the old chain had no quota. The state is in the newest version of its machine, unless there
-    is a *pinned_version*. *taken_at* is the time of the backup, for log messages. The new chain
-    replaces the old chain, unless *is_copy* is set.
+    0 if the old chain had no storage quota. The state is in the newest version of its machine,
+    unless there is a *pinned_version*. *taken_at* is the time of the backup, for log messages. The
+    new chain replaces the old chain, unless *is_copy* makes it a clone that runs beside it.
     """
 
     chain_id: str

@@ -16,6 +16,7 @@ DEPLOYMENT = "multipaxos.cli.deployment"
 
 SECTIONS = {
     "For users, to work with a cluster's data": {
+        # "The value" is a single register that clients address without a key.
         "get": (VALUES, "Read the value, or the value of a key."),
         "set": (VALUES, "Set the value, or the value of a key."),
         "cas": (VALUES, "Set the value if the current one is as expected."),
@@ -24,6 +25,7 @@ SECTIONS = {
         "watch": (CLI, "Print each new value, until Ctrl+C."),
         "lock": (CLI, "Run a command while holding a lock."),
         "locks": (CLI, "Show who holds which lock, and who waits."),
+        # A schedule is a distributed cron job.
         "schedules": (CLI, "Show each schedule's next run, and how its last run ended."),
         "shell": (CLI, "Type commands at a prompt, or pipe them in."),
         "history": (CLI, "Show the newest entries of the shared log."),
@@ -37,11 +39,13 @@ SECTIONS = {
         "install": (DEPLOYMENT, "Bring the hosts up to date with those files."),
         "server": (CLI, "Run one server until Ctrl+C."),
         "status": (CLI, "Show the state of each server."),
+        # A joined replica is an application instance that runs a server with multipaxos.join().
         "ready": (CLI, "Tell whether a rollout may continue past this joined replica."),
         "users": (CLI, "Show or edit the users, their passwords and their rights."),
         "keygen": (CLI, "Create or rotate the key that authenticates a cluster's servers."),
         "members": (CLI, "Show the members, or change them."),
         "handover": (CLI, "Make another server the master, without a gap in service."),
+        # The rules are the replicated settings, such as the storage quota.
         "rules": (CLI, "Show the rules that all servers share, or change one."),
         "upgrade": (CLI, "Show how far an upgrade is, or make it final."),
         "migrate": (CLI, "Copy the data of a Redis into a cluster, or back."),
@@ -54,6 +58,7 @@ SECTIONS = {
     "For learners, to watch, write and break Paxos": {
         "demo": (INSTRUMENTS, "Watch three servers agree, fail and recover."),
         "lab": (INSTRUMENTS, "Step through runs in the browser, and change them."),
+        # The example is a minimal multi-Paxos server. An attack is a test with injected faults.
         "example": (INSTRUMENTS, "Write a copy of the small example, to run and change."),
         "practice": (INSTRUMENTS, "Write a part of Paxos yourself, and test it under attack."),
         "course": (INSTRUMENTS, "Write your own multi-Paxos in six milestones, or grade a class."),

@@ -2,8 +2,8 @@
 The CLI commands that read and change values: set, get, cas, delete and execute.
 
 Each executes one command of the state machine, like the client library's method of the same name.
-Without a key, they address the store's single unnamed value. ``Targets`` holds the common options:
-which servers to contact, and how to print the result.
+Without a key, they address a single register that needs no key. ``Targets`` holds the common
+options: which servers to contact, and how to print the result.
 """
 
 from typing import Any
@@ -85,6 +85,7 @@ def get(targets: Targets, key: str | None, stale: bool, raw: bool) -> None:
     keys = () if key is None else (key,)
     if not stale:
         chosen = execute_for_key(targets, key, "GET", *keys, is_read=True)
+        # chosen.link is the number of the link that the result reflects.
         _print(targets, raw, link=chosen.link, key=key, value=chosen.result)
         return
     with connect_for_request(targets, *keys, key=key, is_read=True) as store:
@@ -117,6 +118,7 @@ def _print(targets: Targets, raw: bool, **fields: Any) -> None:
         output = strings_to_bytes(value)
     else:
         output = "\n".join(value_lines(value))
+    # If printing fails, the error says what was *done* nevertheless.
     print_result(targets, output, done="The value was read", **fields)
 
 

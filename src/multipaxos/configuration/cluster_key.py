@@ -3,9 +3,9 @@ The cluster key file, which holds the keys with which servers encrypt ("seal") t
 
 Each line holds one key as 64 hexadecimal digits, the newest last. ``#`` starts a comment. A first
 line ``unsealed`` also allows unencrypted messages, so that a running cluster can adopt its first
-key. A line ``# retired`` holds a secret derived from an earlier key. That secret can sign a removal
-notice for servers that still use the key, but cannot decrypt a message. Earlier releases read the
-line as a comment.
+key. A line ``# retired`` holds a secret derived from an earlier key. That secret cannot decrypt a
+message. It only signs a removal notice, which tells a server that still uses the key that it is no
+longer a member. Earlier releases read the line as a comment.
 """
 
 import re
@@ -54,7 +54,13 @@ NO_KEY: ClusterKeys = (None,)
 
 def fingerprints_of(keys: ClusterKeys) -> list[str]:
     """Return the fingerprints of *keys*, with UNENCRYPTED for None."""
-    return [UNENCRYPTED if cluster_key is None else cluster_key.fingerprint for cluster_key in keys]
+    fingerprints = []
+    for cluster_key in keys:
+        if cluster_key is None:
+            fingerprints.append(UNENCRYPTED)
+        else:
+            fingerprints.append(cluster_key.fingerprint)
+    return fingerprints
 
 
 def make_key() -> ClusterKey:

@@ -1,5 +1,5 @@
 """
-A server embedded in your program; see :class:`ReplicatedValue` and its blocking form.
+A Paxos server inside your own process; see :class:`ReplicatedValue` and its blocking variant.
 
 Read it in this order: replicated_value, event_loop, local_watch, blocking.
 """

@@ -32,7 +32,7 @@ class Login:
 
 
 UNAUTHENTICATED = Login("", NO_RIGHTS, ("stranger", ""))
-"""The login of a client that has yet to authenticate."""
+"""The login of a client that has yet to authenticate. Its method, "stranger", is a placeholder."""
 PASSWORDLESS_LOGIN = Login(DEFAULT_USER, ALL_RIGHTS)
 """The login of every client of a server that has no password."""
 

@@ -1,5 +1,5 @@
 """
-Whether a server or a proxy presents itself to Redis clients as a master or as a replica.
+Whether a server, or our Redis proxy, presents itself to clients as a master or as a replica.
 
 A *replica* forwards requests to the master.
 """

@@ -16,8 +16,9 @@ Reading order:
 5. ``directory``: the files and locks through which all these processes cooperate.
    ``generated_files`` writes the configuration and the keys, ``tls`` opens connections, and
    ``log_forwarding`` copies the server's warnings to the application's log, via ``fork_safe_log``.
-6. ``readiness``: the check behind ``multipaxos ready``.
-7. For ``redis_url``, ``proxy_supervisor`` keeps a second background process, ``proxy``, running.
-   ``eviction`` keeps a cache within its size.
+6. ``readiness``: the check behind ``multipaxos ready``, a startup probe for rolling deployments.
+7. For ``redis_url``, which returns an address for plain Redis clients, ``proxy_supervisor`` keeps
+   our Redis proxy running in a second background process, ``proxy``. ``eviction`` deletes keys to
+   keep a database that serves as a cache within its size limit.
 8. ``isolated_cluster``: the private cluster of a test run.
 """

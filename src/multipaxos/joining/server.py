@@ -1,7 +1,8 @@
 """
 Runs the background server of an application instance (replica) that has called ``join``.
 
-The server's options follow from the arguments of ``join``. An entry is an address on its peer list.
+With ``multipaxos.join()``, an application's replicas form their own cluster. The server's options
+follow from that call's arguments. An entry is an address on its peer list.
 """
 
 import socket
@@ -36,6 +37,7 @@ def serve(
     check_owner(directory, local_entry)
     write_files(settings, local_entry)
     peers = [entry for entry in entries if entry != local_entry]
+    # The feature "reads" lets a master answer reads locally while it holds its lease.
     disabled_features = () if settings.tuning.get(LEASE_READS, True) else ("reads",)
     options = ServerOptions(
         config=load_config(directory / CONFIG_FILE),
@@ -48,11 +50,13 @@ def serve(
         listen=_listen_address(local_entry, peers),
         log_format="json",
         is_quiet=True,
-        is_brief=True,
-        # Keep the Python API's dicts and locks writable even if other databases fill the quota.
+        is_brief=True,  # Shorten the start-up banner.
+        # The Python API keeps its dicts and locks in database 0. They must stay writable even if
+        # other databases fill the storage quota.
         protects_database_0=True,
         # Rewrite state files that are deleted while the server runs. The exception is a developer
-        # who stops the application and then deletes its data, in order to start afresh.
+        # who stops the application and then deletes its data, in order to start afresh. The file
+        # *locks* show whether any process of the application still needs the server.
         rescues_state=lambda: not settings.is_local_only or locks.is_in_use(),
     )
     if peers and options.listen == WILDCARD_ADDRESSES[6]:

@@ -76,10 +76,10 @@ PRESENT = "PRESENT"
 """The name of an internal variant of EXISTS that accepts keys from several databases at once."""
 CONDITIONS = frozenset({EXPECT, WATCHED, AT_TIME, SCRIPT_REPLY, UNWRITTEN, WRITTEN})
 STEPWISE_MARKER = "multipaxos: watchers see each step"
-"""The text that marks a transaction for :func:`mark_stepwise`."""
+"""Marks a transaction whose intermediate values are reported; see :func:`mark_stepwise`."""
 SCRIPT = "SCRIPT"
 """
-The name of a request to run a script.
+The name of a request to run a Lua script.
 
 No state machine ever sees such a request. One server runs the script, and adds a transaction to the
 replicated log in place of the request. That transaction holds the script's writes and its result
@@ -468,7 +468,7 @@ def supports_databases(machine: StateMachine) -> bool:
 
 
 def supports_fingerprints(machine: StateMachine) -> bool:
-    """Return whether *machine* has the command FINGERPRINT, and the condition :data:`EXPECT`."""
+    """Return whether *machine* has hash comparisons: FINGERPRINT, and the condition EXPECT."""
     return machine.is_built_in and machine.version >= SinceVersion.FINGERPRINTS
 
 

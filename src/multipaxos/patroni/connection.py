@@ -1,8 +1,8 @@
 """
 The connection from Patroni, PostgreSQL's failover manager, to the multipaxos servers.
 
-Calls run one at a time. They time out early enough for a primary to demote itself before its leader
-key expires.
+Calls run one at a time. They time out early enough for a PostgreSQL primary to demote itself before
+its leader key expires, which happens ``ttl`` seconds (a setting of Patroni) after the last renewal.
 """
 
 import threading
@@ -26,7 +26,7 @@ SHUTDOWN_TIMEOUT_FRACTION = 0.3
 @dataclass(eq=False, repr=False)  # The repr of connect shows the password.
 class Connection:
     """
-    A client (a ``Value``) that connects on first use, and serializes the calls of all threads.
+    Wraps our client class, ``Value``: connects on first use, and serializes all threads' calls.
 
     So all requests use one client id, and the servers skip an old request once a newer write has
     succeeded. A delayed deletion of the leader key cannot hit a key that was acquired afterwards.
@@ -36,6 +36,7 @@ class Connection:
     retry_seconds: float
     """Patroni's ``retry_timeout``."""
     clock: Callable[[], float] = boot_seconds
+    """A monotonic clock."""
     leader_key_expires_at: float = -inf
     """The earliest time at which the leader key that this Patroni wrote can expire."""
     is_stopping: bool = False

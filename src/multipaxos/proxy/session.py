@@ -1,7 +1,9 @@
 """
-The parts of serving a client that differ between a proxy and a server.
+The parts of serving a client that differ between our Redis proxy and a server.
 
-Clients with the same credentials share a login context, which has the connections to the servers.
+The proxy gives Redis clients one address that survives failovers. Clients with the same credentials
+share a login context. Its ``upstream`` has the connections to the servers, and its ``port`` has the
+state and configuration for serving those clients.
 """
 
 from collections.abc import Callable, Mapping
@@ -73,7 +75,7 @@ class ProxyClientSession(BackEndSession):
         self._password_checker = password_checker
         self._proxy_passwords = restrictions.passwords
         self._server_switches_at_watch = 0
-        """The login context's count of server switches at this transaction's first WATCH."""
+        """How often the login context had changed servers at this transaction's first WATCH."""
 
     @property
     @override
@@ -106,6 +108,7 @@ class ProxyClientSession(BackEndSession):
         dispatcher = self._connection.dispatcher
         match action:
             case Propose(encoding=None) | StreamChanges() | ServeProxyMessages():
+                # These extensions of the Redis protocol are for our own client library and proxies.
                 dispatcher.send(SERVER_ONLY_ERROR)
             case Propose(command=command) if (
                 command[0] in PUBLISH_COMMANDS and login_context.pubsub_feed.has_pending_unsubscribe
@@ -118,8 +121,9 @@ class ProxyClientSession(BackEndSession):
             case SetClientState():
                 self._set_client_state(action)
             case LocalCommand("EXEC"):
-                self._serve_exec([*queued_in_order(client_state.queued)], 0)
+                self._serve_exec([*queued_in_order(client_state.queued)], begin=0)
             case LocalCommand() if is_forwarded(action):
+                # One server answers such a command, for example INFO, without consensus.
                 dispatcher.cancel_wait = forward(action, login_context, client_state, self._reply)
             case Subscribe():
                 job = dispatcher.change_subscriptions(action)
@@ -137,6 +141,8 @@ class ProxyClientSession(BackEndSession):
     def check_watched(
         self, watched: Mapping[str, int], on_outcome: OnOutcome
     ) -> Callable[[], object]:
+        """Ask a server whether a *watched* key has changed. Return a function that cancels this."""
+
         def build_message(number: int) -> Changed:
             has_switched = self._server_switches_at_watch != self._login_context.server_switches
             return Changed(number, dict(watched), has_switched)
@@ -153,6 +159,7 @@ class ProxyClientSession(BackEndSession):
         self._connection.dispatcher.reply(reply)
 
     def _perform_later(self, action: Action) -> Steps[None]:
+        """Return a generator that performs *action* when it is first advanced."""
         self._connection.dispatcher.cancel_wait = None
         self._connection.dispatcher.perform(action)
         yield from ()

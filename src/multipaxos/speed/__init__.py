@@ -1,1 +1,1 @@
-"""Strategies (mixins of the replica) that only add speed. Textbook multi-Paxos omits them."""
+"""Optional mixins of the replica class that only add speed. Textbook multi-Paxos omits them."""

@@ -19,6 +19,7 @@ class FixedOrder(BaseReplicatedValue):
     proposer) If the chain has elected a master, the master leads.
     """
 
+    # It is off by default, and needs the strategy that forwards requests to the leader.
     strategy = Strategy("fixed-order", is_usual=False, needs=("forwarding",))
 
     def __init__(self, **arguments: Any) -> None:
@@ -29,6 +30,7 @@ class FixedOrder(BaseReplicatedValue):
     @override
     def whose_turn(self) -> PeerID | None:
         """Return the first live server. It does not call super(), which returns None."""
+        # A voter that has lost its disk does not take part until it is readmitted.
         candidates = (
             uid for uid in self.voters if uid not in self.suspected and self.takes_part(uid)
         )
@@ -42,6 +44,6 @@ class FixedOrder(BaseReplicatedValue):
 
     @override
     def receive(self, envelope: Envelope) -> None:
-        if isinstance(envelope.message, Message):
+        if isinstance(envelope.message, Message):  # Only the messages of Paxos itself count.
             self.suspected.discard(envelope.sender)
         super().receive(envelope)

@@ -15,6 +15,7 @@ from multipaxos.trace.descriptions.values import describe_link, printable
 from multipaxos.trace.events import TraceEvent
 
 NO_PROGRESS_KINDS = frozenset(
+    # A round is lost when too many acceptors reject a proposal.
     {"sent", "delivered", "refused", "datagram refused", "waiting", "round lost"}
 )
 """The kinds of events that show no progress, and so do not end the suppression of repeats."""
@@ -28,7 +29,7 @@ REMINDER_SECONDS_MAX = 300.0
 
 HIDDEN = frozenset(
     {
-        "trace",
+        "trace",  # The header of a trace file.
         "started",
         "stopped",
         "timer set",
@@ -37,7 +38,8 @@ HIDDEN = frozenset(
         "saved",
         "promised",
         "accepted",
-        "accepted early",
+        "accepted early",  # A pipelined acceptance of a later link.
+        # The next three are a client's request and its outcome.
         "called",
         "returned",
         "answered",
@@ -145,7 +147,7 @@ class ConsoleSink:
 
 
 def verbose_hint() -> Text:
-    """Return the hint that is printed in place of the strategies and the idle traffic."""
+    """Return the hint that replaces the strategies, renewals and catch-up requests (syncs)."""
     return Text("  --verbose also shows the strategies, lease renewals and syncs", style="dim")
 
 
@@ -190,7 +192,7 @@ def line_of(event: TraceEvent) -> Text:
 def _describe_event(event: TraceEvent) -> str:
     fields = event.fields
     match event.kind:
-        case "resolved" | "learned":
+        case "resolved" | "learned":  # The server has found out which link was chosen.
             how = how_resolved(fields)
             return f"link {fields['instance']} = {describe_link(fields['link'])}  ({how})"
         case "refused" | "datagram refused":

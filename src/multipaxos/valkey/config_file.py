@@ -12,6 +12,7 @@ from multipaxos.text_file import text_reader
 INCLUDE_DEPTH_MAX = 10
 FILE_BYTES_MAX = 64 * 2**20
 ORIGIN_COMMENT = "# multipaxos setup has copied the next line from "
+"""Our deployment tool writes this before a line, so that errors can name its original location."""
 _SPACE = " \t\r\n\v\f"
 _ARGUMENT = re.compile(
     rb"""([^ \t\r\n"']*)(?:"((?:\\.|[^"\\])*)"|'((?:\\'|[^'])*+)')?(?:\s+|\Z)""", re.DOTALL

@@ -1,5 +1,8 @@
 """
-Parses a client's commands, and refuses those that would disrupt the keeper (Valkey's sidecar).
+Parses a Valkey client's commands, and refuses those that would disrupt replication.
+
+It runs in the keeper (``multipaxos valkey``), a sidecar that forwards the clients' traffic and
+copies Valkey's replication stream into a Paxos cluster.
 
 Requests are forwarded as they arrive, however large they are. To refuse a command, its name is
 replaced by the reason. Valkey then answers in the right order that it knows no such command, quotes
@@ -80,7 +83,7 @@ class RequestFilter:
         self.host = "127.0.0.1"
         """The client's address."""
         self.is_full = False
-        """Whether the cluster was at its quota when the last request was forwarded."""
+        """Whether the cluster was at its storage quota when the last request was forwarded."""
         self.scripts_are_read_only = False
         self.login = LoginTracker()
         self.script_permissions: deterministic_writes.ScriptPermissions = {}
@@ -167,7 +170,8 @@ class RequestFilter:
                 deterministic_writes.SCRIPTS[name],
                 deterministic_writes.WRAPPERS[name].key_count,
             )
-        return end, refusal and _command_prefix(count, refusal)
+        replacement = _command_prefix(count, refusal) if refusal else b""
+        return end, replacement
 
     def _parse_inline(self, buffer: bytes, offset: int) -> tuple[int, bytes]:
         """Check an inline command. Return where it ends, and any replacement."""

@@ -1,6 +1,9 @@
 """
 The RDB files in which a keeper (Valkey's sidecar) saves data that the cluster may have lost.
 
+The keeper stores Valkey's data in keys of a Paxos cluster: a snapshot in chunks, a log of the later
+writes, and a head record (``LogHead``) that describes both.
+
 Each RDB file that may be the last copy has a metadata file beside it. The metadata outlives the
 keeper and the keys in the cluster, and is deleted once the cluster has the data again.
 """
@@ -36,15 +39,16 @@ class SavedFileMetadata(Struct, frozen=True, kw_only=True):
     This is not Valkey's own offset: a deposed primary has writes that never reached the log.
     """
     writes: int
-    """The write counter in the log's head record. It grows across terms, and so breaks ties."""
+    """The head record's write counter. It grows across changes of primary, and so breaks ties."""
     snapshot: int
     """The number of the first chunk of the snapshot in the cluster, which identifies it."""
     chain: str
+    """The id of the cluster's chain, which changes when a backup is restored."""
     is_erased: bool
     """Whether the keys were seen to be deleted. Otherwise the keeper could not check them."""
 
     def is_missing(self, chain: str, head: LogHead | None) -> bool:
-        """Return whether *chain* lacks this data. *head* is None or describes an empty start."""
+        """Return whether *chain* lacks this data. *head* is None, or Valkey has started empty."""
         if head is None or head.snapshot is None:
             return self.is_erased or chain == self.chain
         # In another chain, the operator has chosen to go back to a backup.
@@ -59,7 +63,7 @@ class SavedFileMetadata(Struct, frozen=True, kw_only=True):
 async def save(
     valkey: Valkey, name: str, head: LogHead, monitor: HeadMonitor
 ) -> tuple[Path, SavedFileMetadata]:
-    """Save the data of *valkey*, which was fed or has written the log up to *head* at most."""
+    """Save the data of *valkey*, which has replayed or written the log up to *head* at most."""
     folder = _state_directory()
     make_directory(folder, 0o700)
     async with aclosing(await valkey.dump()) as dump:

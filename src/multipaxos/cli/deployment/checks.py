@@ -51,7 +51,7 @@ FAILING_ALARMS = ("MultipaxosServerMissing", "MultipaxosFilesRefused")
 
 
 def refuse_unknown_keys(deployment: Deployment, responses: StatusResponses) -> None:
-    """Refuse a key file that would cut a host off from the serving servers."""
+    """Refuse a file of encryption keys that would cut a host off from the serving servers."""
     path = deployment.config.cluster_key_file
     if path is None or path.parent != deployment.folder:
         return
@@ -141,7 +141,8 @@ def why_unhealthy(uid: str, responses: StatusResponses) -> str | None:
         if peers_in_contact_with(uid, responses):
             return None
         return f"cannot be asked: {printable(str(status))}"
-    if "given_up_for" in status:  # A recovery or a restore has superseded its chain.
+    # A restore from a backup, or a forced recovery after quorum loss, has replaced its chain.
+    if "given_up_for" in status:
         message = f"keeps a chain that was given up for {status['given_up_for']}"
         return printable(message + status.get("advice", ""))
     if members and uid not in members:

@@ -257,6 +257,7 @@ storage_option = option(
     help="The format of the state on disk. Default: the one that it has, and log for a new "
     "server. Naming log converts the others.",
 )
+# A "register" is a state machine with one value that clients can address without a key.
 state_option = machine_option(
     default="register",
     help="What the servers replicate: register, dictionary (where every command needs a key), "
@@ -279,6 +280,7 @@ config_option = file_option(
 )
 json_option = option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
 quiet_option = option("--quiet", "is_quiet", is_flag=True, help="Do not print the traffic.")
+# Strategies are the protocol's optional features. Syncs are the periodic catch-up requests.
 verbose_option = option(
     "--verbose",
     "is_verbose",
@@ -291,6 +293,7 @@ def state_directory(config: Config, explicit: Path | None) -> Path:
     """Return the state directory: *explicit* if given, else from *config*, else the default."""
     if explicit is not None:
         return explicit
+    # The configuration may come from the YAML file of Patroni, PostgreSQL's failover manager.
     if config.patroni is not None and config.patroni.directory is not None:
         return config.patroni.directory
     if config.options.state_dir is not None:

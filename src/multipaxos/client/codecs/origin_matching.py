@@ -2,7 +2,8 @@
 Pairs each object in a decoded value with its *origin*, the stored JSON that it came from.
 
 This finds the unknown fields: stored fields that the object's class does not declare, and that a
-later write must preserve. An undeclared field that a validator reads is *consumed*, not unknown.
+later write must preserve. An undeclared field that a validator of the class (as in Pydantic) reads
+is *consumed*, not unknown.
 
 *stored* is the JSON that was decoded, and *reencoded* is the decoded value's own JSON. Validators
 may rename, normalise and reorder, so where the two differ, we decode variants of the stored JSON to
@@ -48,8 +49,8 @@ def find_origins(
     """
     Return each object in *value* with its origin, the outermost first.
 
-    *value* was decoded from *text*, and *dumped* is its own JSON. The result is empty if there are
-    no unknown fields.
+    *value* was decoded from *text*, which is stored under *key*, and *dumped* is its own JSON. The
+    result is empty if there are no unknown fields.
     """
     if dumped == text:
         return []
@@ -257,7 +258,11 @@ def _is_heterogeneous_tuple(value: object) -> bool:
 
 
 def _mark_ambiguous(objects: list[tuple[object, StoredOrigin]]) -> None:
-    """Forbid writing the contents of a collection. *objects* begins with the collection."""
+    """
+    Forbid writing a collection's elements, because we cannot tell whose unknown fields are whose.
+
+    *objects* begins with the collection.
+    """
     _, collection_origin = objects[0]
     collection = replace(collection_origin)
     for _, origin in objects[1:]:

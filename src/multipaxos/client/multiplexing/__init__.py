@@ -1,1 +1,1 @@
-"""Lets concurrent calls share a request, and watches share a connection."""
+"""Lets a client's concurrent calls share a request, and its key watches share a connection."""

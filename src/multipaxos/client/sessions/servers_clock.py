@@ -48,7 +48,8 @@ class ServersClock:
 
 async def _measure_cluster_offset(session: ClientSession) -> float:
     """Return how far the second-latest clock is ahead of the clock of *session*."""
-    if not session.servers.chain:  # The program may have named only one of the servers.
+    if not session.servers.chain:
+        # The program may have named only one server. Asking for the chain's id finds all members.
         session.servers.request_chain_discovery()
         await session.connect_any(deadline=session.clock() + sum(TIMEOUTS_SECONDS))
     offsets: dict[object, float] = {}

@@ -73,6 +73,7 @@ _TIMESTAMP_BEFORE_VALIDATION = frozenset(
 )
 """The commands, such as XADD, to which the current time must be added before they are validated."""
 _NO_FAST_PATH = "", 0, False, False
+"""Stands in for a missing entry of ``config.fast_path_table``. The empty name marks it."""
 _HTTP_KEYWORDS = frozenset({"POST", "HOST:"})
 
 
@@ -90,8 +91,9 @@ def interpret(
     else:
         command = fast_path_command(request, config, rights, client_state.database)
     if command is not None and client_state.state_after_exec is None:
+        # None lets the connection assign the request id.
         propose = Propose(None, command, config.reply_encoding(command, client_state.encoding))
-        if client_state.queued is None:
+        if client_state.queued is None:  # The client is not inside MULTI.
             return propose
         return queue_in_transaction(propose, client_state)
     upper_name = command_name(request[0])
@@ -123,6 +125,7 @@ def fast_path_command(
 
     The caller must then use :func:`interpret`, which also produces the error replies.
     """
+    # simple_arity is the length of the command without options, such as 3 for SET key value.
     name, simple_arity, has_value, is_read = config.fast_path_table.get(request[0], _NO_FAST_PATH)
     if not name or name in COMMAND_TABLE:
         return None
@@ -139,10 +142,12 @@ def fast_path_command(
     else:
         command = decode_command(config.machine, name, request[1:])
     if len(command) == simple_arity and len(command[1]) <= KEY_CHARACTERS_MAX:
+        # rights.read and rights.write are the key prefixes that the user may access.
         if rights is ALL_RIGHTS or (
             database in rights.databases
             and command[1].startswith(rights.read if is_read else rights.write)
         ):
+            # An extra last argument selects any database but 0.
             return (*command, DATABASE_PREFIXES[database]) if database else command
         return None
     machine = config.machine
@@ -150,7 +155,7 @@ def fast_path_command(
         command = machine.dated(command, wall_milliseconds())
     # A command that can grow a value, such as APPEND, gets the size limit as an argument.
     command = machine.bounded(command, config.value_bytes_max)
-    if machine.refusal(command):
+    if machine.refusal(command):  # The command is invalid.
         return None
     command = bind_to_database(machine, command, database)
     is_forbidden = rights is not ALL_RIGHTS and rights.refusal(command, machine)
@@ -198,10 +203,12 @@ def _interpret(
 def _syntax_by_command(config: CommandConfig) -> Mapping[str, CommandForm]:
     """Return the syntax of each top-level command."""
     any_arguments = CommandForm(usage="", arguments_min=1, arguments_max=None)
-    table_forms = {
-        name: subcommands[""].form if subcommands.keys() == {""} else any_arguments
-        for name, subcommands in COMMAND_TABLE.items()
-    }
+    table_forms = {}
+    for name, subcommands in COMMAND_TABLE.items():
+        if subcommands.keys() == {""}:  # The command has no subcommands.
+            table_forms[name] = subcommands[""].form
+        else:
+            table_forms[name] = any_arguments
     return {**config.machine.forms, **table_forms}
 
 
@@ -275,8 +282,8 @@ def _key_specs(name: str, config: CommandConfig) -> dict[str, CommandInfo]:
     """
     Return the arity and the key positions of the command *name*, by subcommand.
 
-    The "register" state machine lets clients omit the key. Its commands are nevertheless described
-    in the form that has a key.
+    One built-in state machine lets clients omit the key. Its commands are nevertheless described
+    with a key.
     """
     form = config.machine.forms.get(name)
     # Only the built-in key-value machines set this attribute.
@@ -312,6 +319,7 @@ def _command_info_entry(
         for subcommand_name in key_specs
         if subcommand_name and not subcommand
     ]
+    encoded_subcommands = resp.array(subcommand_entries) if subcommand_entries else encoding.set([])
     return resp.array(
         [
             resp.bulk(f"{name}|{subcommand}".removesuffix("|").lower()),
@@ -320,7 +328,7 @@ def _command_info_entry(
             *map(resp.integer, positions),
             # Categories, tips and key specifications are left empty.
             *[encoding.set([])] * 3,
-            resp.array(subcommand_entries) if subcommand_entries else encoding.set([]),
+            encoded_subcommands,
         ]
     )
 

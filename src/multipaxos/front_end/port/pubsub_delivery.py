@@ -20,7 +20,7 @@ _ENDED = object()
 
 
 class DeliveryQueue:
-    """Runs jobs strictly one after the other, a few milliseconds at a time. Each is a generator."""
+    """Runs jobs (``Steps`` generators) one after the other, a few milliseconds at a time."""
 
     def __init__(self, scheduler: TimeSlicer) -> None:
         self.memory_bytes = 0
@@ -99,7 +99,7 @@ class MessageBatch:
 
     def __init__(self, kind: SubscriptionKind, channel: str, payloads: Iterable[str]) -> None:
         name = resp.bulk(channel)
-        self._push_type = f"{kind}message"
+        self._push_type = f"{kind}message"  # "message", or "smessage" for a shard channel.
         self._bodies = [name + resp.bulk(payload) for payload in payloads]
         """The encoded channel and payload of each message."""
         self.size_bytes = sum(map(len, self._bodies))

@@ -1,7 +1,8 @@
 """
-Runs the nodes under test as Maelstrom does: concurrently, on real clocks, and without a disk.
+Runs the nodes under test as Jepsen's Maelstrom does: concurrently, on real clocks, without a disk.
 
-``multipaxos attack`` uses this for programs that do not support its deterministic lockstep mode.
+``multipaxos attack``, which tests a user's server under faults, normally feeds it one event
+at a time on a simulated clock (lockstep). This module is for programs that do not support that.
 """
 
 import threading
@@ -38,6 +39,7 @@ class RealTimeCluster(Cluster):
         for node in self.nodes.values():
             assert node.process is not None
             line = init_line(node.name, self.setup.names)
+            # _services are Maelstrom's built-in services, such as lin-kv.
             *early_outputs, _init_ok = initialize(node.process, line, self._services)
             for message in early_outputs:
                 self._output_queue.put((node, message))
@@ -83,6 +85,7 @@ class RealTimeCluster(Cluster):
     @override
     def _send_to_process(self, node: Node, message: Message) -> None:
         assert node.process is not None
+        # *awaited* says what the process has failed to do if it hangs.
         node.process.write(message, awaited="read its input")
         node.process.awaited = None
 

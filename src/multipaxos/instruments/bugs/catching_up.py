@@ -1,9 +1,8 @@
 """
-Catch-up that is wrong on purpose.
+A deliberate bug in snapshot transfer, for teaching and for testing our checkers.
 
-The decorator registers the bug. *plan* holds simulator arguments that expose it ("variety": swarm
-seed; "founded": already bootstrapped). Class docstrings are shown to users; "Met" says where the
-mistake occurs in practice.
+The decorator registers the bug. Class docstrings are shown to users; "Met" says where the mistake
+occurs in practice.
 """
 
 from typing_extensions import override
@@ -16,17 +15,19 @@ from multipaxos.speed.parts import ChunkedSnapshots, FetchPart
 
 @bug(
     "mixed-snapshots",
-    breaks=(APPLIED_ONCE,),
-    master=True,
-    # With this swarm seed, a snapshot chunk has a single entry, and servers often fall behind.
+    breaks=(APPLIED_ONCE,),  # The invariant that each request takes effect once.
+    master=True,  # The servers must elect a master.
+    # The simulator's arguments that expose the bug.
     plan={
+        # The seed for random limits: a chunk has a single entry, and servers often fall behind.
         "variety": 348,
-        "founded": True,
-        "state": "dictionary",
+        "founded": True,  # The cluster starts out bootstrapped.
+        "state": "dictionary",  # The key-value state machine.
         "servers": 5,
-        "rate": 15.0,
+        "rate": 15.0,  # Requests per second.
         "seconds": 8.0,
     },
+    # Why the model checker cannot find it.
     not_explored="the explored state fits in one message; multipaxos simulate can make it larger.",
 )
 class SendsPartsOfAnotherSnapshot(ChunkedSnapshots):

@@ -1,10 +1,9 @@
 """
 Deliberate bugs in the deduplication of client requests: a retry is applied a second time.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it. *bounds* limits the
-explorer, our model checker. *shortest* gives, per invariant, the shortest counterexample's steps
-and the states searched. Class docstrings are shown to users; "Met" says where the mistake occurs in
-practice.
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. *bounds* limits our
+model checker. *shortest* gives, per invariant, the shortest counterexample's steps and the states
+searched. Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
 """
 
 from collections.abc import Iterable
@@ -44,13 +43,13 @@ class IgnoresRequestIDs(BaseReplicatedValue):
 
     @override
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
-        """Propose *update*, without super()'s check of whether it was applied before."""
+        """Return False, so the request *update* is proposed even if it was applied before."""
         return False
 
     @override
     def resolve(self, resolution: Resolution) -> None:
-        # Forget the ids. Each client's latest id is in its session, and super() would skip a
-        # request that it finds there.
+        # A link was just decided. Forget the ids before it is applied: each client's latest id is
+        # in its session, and super() would skip a request that it finds there.
         if isinstance(resolution.value, Updates):
             writing_clients = {
                 update.request_id.client
@@ -69,6 +68,7 @@ class IgnoresRequestIDs(BaseReplicatedValue):
 @bug(
     "age-of-newest-try",
     breaks=(APPLIED_ONCE, LINEARIZABLE),
+    # A key-value store that keeps two client sessions, and gets ten requests per second.
     plan={"state": "dictionary", "sessions": 2, "clients": 20, "rate": 10.0},
     bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1, "crashes": 1},
     shortest={APPLIED_ONCE: (17, 1_897)},
@@ -119,6 +119,7 @@ class ForgetsTheNewestClient(BaseReplicatedValue):
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
+        """Move on to link number *instance*. *learned* is the link just applied, if any."""
         before = self.snapshot.sessions
         after = snapshot.sessions
         evicted = {client: before[client] for client in before if client not in after}

@@ -42,12 +42,11 @@ def run_with_lab(
     """
     with ExitStack() as stack:
         traces = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="multipaxos-lab-")))
-        children = _LabControlledServers(
-            config, options, traces, has_keys=machine_kind != Register.kind
-        )
+        has_keys = machine_kind != Register.kind  # A register's single value needs no key.
+        children = _LabControlledServers(config, options, traces, has_keys=has_keys)
         stack.callback(children.terminate)
         for uid in config.servers:
-            children.strike("restart", uid)
+            children.strike("restart", uid)  # The first start works like a restart.
         tails = [TraceTail(path) for path in children.trace_paths.values()]
         live = LiveCluster(tuple(config.servers), EventStream(tails, clock=boot_seconds), children)
         notice = "The page can make the servers drop, delay and block messages on purpose."
@@ -75,7 +74,7 @@ class _LabControlledServers(ChildServers):
         self._options = options
         self._has_keys = has_keys
         self._paused: set[str] = set()
-        self._request_pool = ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX, "ask")
+        self._request_pool = ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX, thread_name_prefix="ask")
         """The threads that wait for the servers' answers."""
 
     @override
@@ -120,6 +119,7 @@ class _LabControlledServers(ChildServers):
     # -- helpers -----------------------------------------------------------------------------------
 
     def _set_value(self, uid: str, value: str) -> str:
+        # The options for a client that contacts only this server.
         targets = Targets.from_config(self._config, REQUEST_TIMEOUT_SECONDS, uid)
         arguments = value.split(maxsplit=1) if self._has_keys else [value]
         started_at = time.monotonic()

@@ -70,12 +70,13 @@ class ServerProcess:
         """The newest lines of its output, which are enough to explain a failure."""
         self._recent_characters = 0
         self._on_line = on_line
+        # --end-with-stdin makes the server exit at EOF, which a paused server would never see. But
+        # if we exit, its own process group is orphaned, and the kernel sends it SIGHUP and SIGCONT.
+        process_group = 0 if accepts_input else None
         self._process = subprocess.Popen(
             [*program, "server", uid, *arguments, "--end-with-stdin"],
             stdin=subprocess.PIPE,
-            # A paused server would never see EOF on stdin. But if we exit, its process group is
-            # orphaned, and the kernel sends it SIGHUP and SIGCONT.
-            process_group=0 if accepts_input else None,
+            process_group=process_group,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             env=_environment(colour=colour, width=width),
@@ -389,7 +390,7 @@ def loopback_servers(uids: Sequence[str], *, has_metrics: bool = False) -> dict[
 def write_config(
     path: Path, config: Config, settings: Mapping[str, float | str] | None = None
 ) -> None:
-    """Write the servers and key file of *config*, and *settings*, to *path* as TOML."""
+    """Write the servers and the encryption key's path of *config*, and *settings*, as TOML."""
     lines = [f'cluster = "{config.cluster}"']
     if config.cluster_key_file is not None:
         key_file = json.dumps(str(config.cluster_key_file), ensure_ascii=False)

@@ -1,4 +1,4 @@
-"""The course's starter files, and how to distinguish a student's own code from other files."""
+"""The starter code of our Paxos course, and how to distinguish a student's own code from it."""
 
 import codecs
 import re
@@ -36,8 +36,10 @@ class Language:
 LANGUAGES = {
     language.name: language
     for language in (
-        Language("python", "server.py", "node.py", "python"),
-        Language("javascript", "server.js", "node.cjs", "node"),
+        Language("python", server_file="server.py", library_file="node.py", interpreter="python"),
+        Language(
+            "javascript", server_file="server.js", library_file="node.cjs", interpreter="node"
+        ),
     )
 }
 SERVER_FILE_NAMES = tuple(language.server_file for language in LANGUAGES.values())

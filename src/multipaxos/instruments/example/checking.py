@@ -1,4 +1,4 @@
-"""Test a user's copy of the teaching example under faults, and show the shortest failing run."""
+"""Test a user's copy of our small Paxos server under faults, and show the shortest failing run."""
 
 import sys
 import traceback
@@ -41,13 +41,14 @@ def first_failure(folder: Path) -> str | None:
 
 def generate_runs(example: Any, seeds: Iterable[int]) -> Iterator[ExampleRun]:
     """Yield a fault-free run that measures the lease duration, then a run with faults per seed."""
+    # trusted_seconds, for which a master relies on its lease, is not known yet.
     fault_free_run = ExampleRun(example, seed=1, trusted_seconds=None).run_idle()
     yield fault_free_run
     lease_seconds = None
     if not fault_free_run.error:
         lease_seconds = fault_free_run.cluster.checker.longest_lease_seconds
     for seed in seeds:
-        yield ExampleRun(example, seed, lease_seconds).run_with_faults()
+        yield ExampleRun(example, seed, trusted_seconds=lease_seconds).run_with_faults()
 
 
 def shortest_failure(completed_runs: Iterator[ExampleRun]) -> ExampleRun | None:
@@ -82,15 +83,16 @@ def shortest_failure(completed_runs: Iterator[ExampleRun]) -> ExampleRun | None:
 
 def format_failure(run: ExampleRun, folder: Path) -> str:
     """Return the diagram of *run*, and then what went wrong in the copy in *folder*."""
+    with_or_without_master = run.mode
     return (
-        f"The shortest failing run that was found begins {run.mode}.\n"
+        f"The shortest failing run that was found begins {with_or_without_master}.\n"
         "An arrow is a message that arrives; all others are lost, or still on their way.\n\n"
         f"{draw_diagram(run.uids, run.rows())}\n\n{_format_error(run.error, folder)}"
     )
 
 
 def _format_error(error: Any, folder: Path) -> str:
-    if isinstance(error, BrokenRule):
+    if isinstance(error, BrokenRule):  # A violation of the protocol needs no traceback.
         return str(error)
     frames = traceback.extract_tb(error.__traceback__)
     user_frames = [frame for frame in frames if Path(frame.filename).is_relative_to(folder)]

@@ -45,7 +45,8 @@ class AttackService(LabService):
         self.first_page = "attack.html"
         self._program = program
         if run.is_lockstep and run.violation is None:
-            run = self._replay(run, run.steps[: run.fault_free_from])  # This time with the logs.
+            # Run it again, this time with the logs. A replay appends the fault-free phase itself.
+            run = self._replay(run, run.steps[: run.fault_free_from])
         self._runs = [(run, build_scene(run))]
         """The attack's run and its forks so far, each with its diagram."""
 
@@ -64,13 +65,15 @@ class AttackService(LabService):
         if request.fork is not None:
             self._add_fork(run, step, request.fork)
             return self.call(name, {"run": len(self._runs) - 1, "step": step + 1})
+        violation = None if run.violation is None else str(run.violation)
+        violation_log = [] if run.violation is None else run.violation.log
         return {
             "run": request.run,
             "step": step,
             "steps": last_step,
             "forks": run.is_lockstep,
-            "violation": None if run.violation is None else str(run.violation),
-            "log": [] if run.violation is None else run.violation.log,
+            "violation": violation,
+            "log": violation_log,
             "columns": [*scene.clients, *scene.servers],
             "rows": _diagram_rows(scene, step),
             **_state_after_steps(run, step),
@@ -114,7 +117,7 @@ class _NodeView:
 
     def apply_node_request(self, body: Mapping[str, Any]) -> None:
         match body:
-            case {"type": "show", "state": dict(state)}:
+            case {"type": "show", "state": dict(state)}:  # The node reports variables to display.
                 self.state |= {name: _format_value(value) for name, value in state.items()}
             case {"type": "save", "key": str(key), "value": value}:
                 self.disk[key] = _format_value(value)

@@ -72,7 +72,7 @@ The factor by which faults are thinned out in a run with Redis clients. With all
 commands would get through.
 """
 LOST_REPLY_PROBABILITIES = (0.001, 0.003, 0.01, 0.02)
-"""The choices for the probability that a server's reply to a proxy is lost or delayed."""
+"""The choices for the probability that a server's reply to our Redis proxy is lost or delayed."""
 VERSIONS_BEHIND = (0, 0, 0, 0, 0, 1, 2, 3)
 """
 In a run with Redis clients, the state machine may start at an older version, to test an upgrade.
@@ -105,16 +105,19 @@ class RunPlan:
     faults: str = "rough"
     """The fault level; one of FAULT_LEVELS."""
     master: bool = False
+    """Whether the servers elect a master."""
     without: tuple[str, ...] = ()
     """The names of the protocol features (strategies) to remove from the servers' default set."""
     extra: tuple[str, ...] = ()
     """The names of the protocol features (strategies) to add to the servers' default set."""
     state: str = Register.kind
-    """The name of the state machine."""
+    """The name of the state machine. The default is a single register."""
     sessions: int | None = None
     """The limit on the number of client sessions; None means use ``settings.sessions_max``."""
     bug: str | None = None
+    """The name of a deliberate bug to inject into the servers."""
     storage: str = "simulated"
+    """A model of the disk, or one of the real file formats in STORAGES."""
     founded: bool = False
     """
     Whether the servers begin with the first log entry, which creates the cluster, already on their
@@ -143,6 +146,7 @@ class RunPlan:
     chances: FaultPlan | None = None
     """Fault probabilities to use instead of those generated for the fault level."""
     traced: bool = False
+    """Whether the run records a trace of its events."""
     variety: int | None = None
     """
     The seed from which the run's unusual conditions, such as tight limits, are generated.
@@ -161,8 +165,8 @@ class RunPlan:
     """
     operations: bool = False
     """
-    Whether an operator follows the manual's procedures, including restores and recoveries, instead
-    of changing members at random.
+    Whether an operator follows the manual's procedures instead of changing members at random. They
+    include restoring a backup, and forced recovery after quorum loss.
     """
 
     def __post_init__(self) -> None:
@@ -280,6 +284,7 @@ class RunPlan:
 
         It is None if the run tests no upgrade.
         """
+        # "service" is the profile with the general mix of Redis commands.
         is_possible = self.has_redis_clients and self.founded and self.focus == "service"
         versions_behind = RandomSource(f"{self.seed}/plan").choice("version", VERSIONS_BEHIND)
         if is_possible and versions_behind:
@@ -349,7 +354,7 @@ class RunPlan:
     @cached_property
     def swarm(self) -> SwarmConfig:
         """
-        The run's unusual conditions, such as tight limits.
+        The run's unusual conditions, such as tight limits, chosen at random as in swarm testing.
 
         There are none if the fields ``variety`` and ``focus`` are both None.
         """
@@ -365,7 +370,7 @@ class RunPlan:
             swarm = replace(
                 swarm,
                 retry_interval_factor=1,
-                has_sticky_clients=False,
+                has_sticky_clients=False,  # These wait for one server instead of trying another.
                 late_retry_fraction=0.0,
                 reads_after_writes=False,
             )
@@ -449,7 +454,7 @@ class RunPlan:
         swarm = self.swarm
         machine = self.machine
         client_machine = self.asked_machine
-        if swarm.rewrites_extra_keys:
+        if swarm.rewrites_extra_keys:  # Extra keys enlarge the state from the start.
             requests = tuple(
                 replace_with_mset(request, machine, swarm.extra_keys) for request in requests
             )

@@ -1,4 +1,8 @@
-"""Shared code for Redis commands that select from a collection: by index, at random, or by scan."""
+"""
+Shared code for Redis commands that select from a collection: by index, at random, or by scan.
+
+Commands report their estimated time (cost) and memory to the keyspace, which limits both.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
@@ -183,6 +187,7 @@ def scan_reply(
         cursor, scanned_items = collection.scan(cursor, count or SCAN_COUNT_DEFAULT)
     rows = [(*format_item(item),) for item in scanned_items]
     if pattern is not None:
+        # Match byte by byte, as Redis does: in Latin-1, each byte is one character.
         pattern = keyspace.encoding.as_latin1(pattern)
         members = keyspace.as_latin1([row[0] for row in rows])
         per_name, per_character = cost_to_match(pattern)

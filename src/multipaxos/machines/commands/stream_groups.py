@@ -36,6 +36,7 @@ from multipaxos.machines.texts import bytes_of
 
 COMMANDS = DeclarationTable()
 _declare_delivery = partial(COMMANDS.writes, parser_class=GrammarParser, returns_old_value=True)
+"""Registers a write command whose reply, like that of LPOP, holds stored data."""
 
 AUTOCLAIM_COUNT_DEFAULT = 100
 EXAMINED_PER_CLAIM = 10
@@ -151,6 +152,7 @@ def _set_position(group: ConsumerGroup, last_id: int | None, parsed: ParsedArgum
         **STREAM_CONVERTERS,
         "id": lambda argument: ID_MAX if argument == UNDELIVERED_ID else parse_id(argument),
     },
+    # For each stream, its key and its entries. An entry is an id and an array of fields.
     reply_shape=named_rows(array(array(PLAIN, ARRAY))),
 )
 def _read(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
@@ -175,6 +177,7 @@ def _deliver_new(group: ConsumerGroup, parsed: ParsedArguments) -> Result:
     ids = [entry_id for entry_id, _ in entries]
     pending: list[PendingEntry] = []
     if "NOACK" not in parsed:
+        # The delivery count starts at 1.
         pending = [PendingEntry(entry_id, consumer, group.now_ms, 1) for entry_id in ids]
     if ids:
         group.advance(ids)
@@ -191,6 +194,7 @@ def _deliver_again(group: ConsumerGroup, after_id: int, parsed: ParsedArguments)
     return tuple([(format_id(entry.id), fields) for entry, fields in entries])
 
 
+# A cheap command neither copies a value nor visits all keys.
 @COMMANDS.writes("XACK key group id [id ...]", converters=STREAM_CONVERTERS, is_cheap=True)
 def _acknowledge(keyspace: Keyspace, key: str, name: str, *ids: int) -> Result:
     return ConsumerGroup(keyspace, Stream(keyspace, key), name).remove_pending(ids)
@@ -212,7 +216,7 @@ def _check_claim(parsed: ParsedArguments) -> None:
         "idle": parse_int,
         "time": parse_int,
         "deliveries": parse_int,
-        FINAL_CHECK: _check_claim,
+        FINAL_CHECK: _check_claim,  # Runs once all arguments are parsed.
     },
 )
 def _claim(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
@@ -249,7 +253,7 @@ def _requested_idle_ms(parsed: ParsedArguments) -> int:
 
 def _parse_claim_count(argument: str) -> int:
     count = try_parse_int(argument) or 0
-    if not 0 < count <= INTEGER_MAX // 16:
+    if not 0 < count <= INTEGER_MAX // 16:  # The same limit as in Redis.
         raise CommandFailedError("ERR COUNT must be > 0")
     return count
 

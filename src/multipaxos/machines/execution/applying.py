@@ -1,4 +1,9 @@
-"""Applies a request to a state, unless the new state would exceed the storage quota."""
+"""
+Applies a request to a state machine's state, unless the new state would exceed the storage quota.
+
+Every version of the machine must replay its log exactly. ``SinceVersion`` names the first version
+that has each feature.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -78,7 +83,7 @@ def apply_within_quota(
         if getattr(machine, "own_keyed", None) is None:
             raise  # The wrapper in guard.py handles the errors of a user's machine.
         failure = report_deterministic_bug(error)
-    steps = machine.steps(command)
+    steps = machine.steps(command)  # The commands of a pipeline, or else just this command.
     if steps == (command,):
         return before, failure, (), ()
     results: list[Result] = []
@@ -112,6 +117,7 @@ def _apply_if_it_fits(
         if keyspace is not None and keyspace.new_change_marker:
             # A new marker makes the server check the written keys for expiries and freed memory.
             before = replace(before, change_marker=keyspace.new_change_marker)
+        # PUBLISH takes effect without changing the state.
         applied = (command,) if has_published(machine, command, result) else ()
         return before, result, applied, written
     if keyspace is None or machine.version < SinceVersion.BOUNDED_COST:
@@ -120,8 +126,8 @@ def _apply_if_it_fits(
         # A pipeline must be within the quota after each of its commands, so check its peak growth.
         # Any other request need only be within the quota at its end.
         #
-        # ENTRY_BYTES is a margin for the state machine called "register". Its state grows by that
-        # much when a second key is added, because the state changes from a bare value into a Map.
+        # ENTRY_BYTES is a margin for a state machine that stores a single value without a Map. Its
+        # state grows by that much when a second key turns it into an immutables.Map.
         fits = keyspace.peak_growth_bytes + ENTRY_BYTES <= free_bytes or (
             command[0] != PIPELINE
             and after.bytes - before.bytes - keyspace.quota_exempt_bytes <= max(0, free_bytes)
@@ -150,8 +156,8 @@ def _apply_ignoring_quota(
     Apply *command*, and return the new state, the result, and the Keyspace that was used.
 
     A Keyspace is a working copy of the state. None is returned in its place if the command is an
-    invalid pipeline or too costly, or if it ran without a Keyspace, as the commands of a user's
-    machine do.
+    invalid pipeline or exceeds the limit on estimated running time (cost), or if it ran without a
+    Keyspace, as the commands of a user's machine do.
 
     If *command* holds a script's writes, the caller may pass the script's Keyspace as
     *script_keyspace*. The writes are already in that Keyspace, so they are not run again.
@@ -160,6 +166,7 @@ def _apply_ignoring_quota(
     state = before.state
     # apply_safely() handles two cases: a user's machine, and an invalid command in versions 1 to 3
     # of a built-in machine. Later versions need no check here: they validate a command as it runs.
+    # refusal() returns the error for an invalid command.
     if built_in is None or (
         built_in.version < SinceVersion.BOUNDED_COST and machine.refusal(command)
     ):
@@ -177,6 +184,7 @@ def _apply_ignoring_quota(
         except TooCostlyError:
             return before, TOO_COSTLY, None
         return sized_state_after(built_in, before, working_copy), result, working_copy
+    # A condition is a precondition of a transaction, such as that of WATCH.
     can_defer_validation = built_in is not machine and (
         not first_condition_of(command)
         or (is_script_effects(command) and supports_script_effects(built_in))
@@ -204,8 +212,7 @@ def sized_state_after(built_in: KeyedMachine, before: SizedState, keyspace: Keys
     after = built_in.state_of(entries)
     if keyspace.key_index is None or after is not entries:
         # The size cannot be updated incrementally if the old or the new state is not a Map, so
-        # measure it from scratch. This happens in the state machine called "register": while it
-        # holds only one value, its state is that bare value.
+        # measure it from scratch. One built-in machine uses no Map while it holds a single value.
         return before if after is before.state else measure_state(after)
     change_marker = keyspace.new_change_marker or before.change_marker
     return SizedState(

@@ -30,10 +30,13 @@ class Encoding(NamedTuple):
     bytes_of: Callable[[str], bytes] = texts.bytes_of
     value_from_bytes: Callable[[bytes], str] = compact_value_of
     as_value: Callable[[str], str] = texts.as_value
+    """Converts a string to the stored form of values: base64 if its bytes are binary."""
     as_text: Callable[[str], str] = texts.as_text
+    """Converts a string to the stored form of keys, which uses escapes instead of base64."""
     as_escaped: Callable[[str], str] = texts.as_escaped
     from_escaped: Callable[[str], str] = texts.from_escaped
     as_latin1: Callable[[str], str] = texts.as_latin1
+    """Converts a string to one character per byte, for matching and sorting."""
     byte_length: Callable[[str], int] = texts.byte_length
     size_of: Callable[[str], int] = texts.byte_length
     """A function that measures a value in bytes, for comparison with ``size_max``."""
@@ -42,7 +45,7 @@ class Encoding(NamedTuple):
     has_legacy_cost_limits: bool = False
     """Whether the low limits of :mod:`.legacy_cost_limits` apply, in place of one cost limit."""
     flush_preserves_valkeys: bool = True
-    """Whether a flush keeps the keys where ``multipaxos valkey`` stores a Valkey server's data."""
+    """Whether FLUSHDB and FLUSHALL keep the keys in which we replicate a Valkey server's data."""
     batches_writes: bool = True
     """Whether consecutive writes to a key may run as one change: see ``Declaration.run_batch``."""
     allows_large_requests: bool = True
@@ -54,7 +57,7 @@ class Encoding(NamedTuple):
     """Whether the error for a stream entry or a bitmap that is too large names our own limit."""
     waiter_search_cost_max: float = 64_000_000
     """
-    The maximum cost of one search through a lock's queue of waiters.
+    The maximum cost of one search through the queue of clients that wait for a distributed lock.
 
     It is enough for the longest queue that our client library can build.
     """
@@ -65,7 +68,7 @@ class Encoding(NamedTuple):
     """
     header_prefixes: tuple[str, ...] = (HEADER_PREFIX,)
     """
-    The prefix that marks a stored string as a collection, in a tuple for ``str.startswith``.
+    The prefix that marks a stored string as a list, hash or other collection, for ``startswith``.
 
     The tuple is empty in a version without collections.
     """

@@ -1,8 +1,8 @@
 """
 How version 7 of the state machine decides by how much a request may exceed the storage quota.
 
-The space beyond the quota is called the *reserve*, and lets workers drain a full job queue. Logs of
-version 7 are replayed with this code, so its behaviour must never change.
+The space beyond the quota is called the *reserve*, and lets the workers of a library such as Celery
+drain a full job queue. Logs of version 7 are replayed with this code, so it must never change.
 
 From version 8 on, a request itself states how far it may exceed the quota.
 """
@@ -36,9 +36,14 @@ def reserve_bytes_for(
     keys: Sequence[str],
     quota_mib: int,
 ) -> int:
-    """Return by how many bytes *commands* may exceed the quota, given what they did to *keys*."""
+    """
+    Return by how many bytes *commands* may exceed the quota, given what they did to *keys*.
+
+    *after* is the working copy of the state in which they have run.
+    """
     stage = classify_task_stage(before, after, commands, keys)
-    # A stage's value is its fraction of the reserve. IN_FLIGHT stands for the whole reserve.
+    # The stage says what the request does for a task of a recognized library. Its value is in
+    # eighths of the reserve, and IN_FLIGHT gets the whole reserve.
     for_known_queues = max(quota_mib, _RESERVE_MIB_MIN) * MIB * stage // TaskStage.IN_FLIGHT
     effect = classify_queue_effect(before, after, keys)
     for_unknown_queues = quota_mib * MIB // _QUOTA_DIVISOR

@@ -1,5 +1,5 @@
 """
-Runs the recipes (locks, queues and so on) in programs that use threads.
+Runs the recipes (distributed locks, queues and so on) in programs that use threads.
 
 Recipes are written once, as coroutines. With this runner, they block instead of suspending.
 """
@@ -27,7 +27,7 @@ from multipaxos.recipes.execution.limiter import EventLike
 
 
 class ThreadRunner(RecipeRunner):
-    """Blocks the calling thread, and runs jobs in threads of their own."""
+    """Blocks the calling thread, and runs each background job in a thread of its own."""
 
     is_async = False
 
@@ -61,6 +61,7 @@ class ThreadRunner(RecipeRunner):
 
     @override
     async def next_change(self, watch: Any, seconds: float) -> Change | None:
+        """Wait up to *seconds* for the next change of the keys that *watch* follows."""
         timeout_seconds = None if seconds == inf else seconds
         return cast("Change | None", watch.next(timeout_seconds))
 

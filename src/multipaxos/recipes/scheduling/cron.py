@@ -1,4 +1,4 @@
-"""Validates a schedule's cron expression, and suggests corrections for other cron dialects."""
+"""Validates a periodic job's cron expression, and suggests corrections for other cron dialects."""
 
 import re
 from datetime import UTC, datetime
@@ -32,7 +32,11 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def parse_cron(cron: str, *, has_zone: bool) -> str:
-    """Return *cron* in the form that cronsim accepts. Raises TypeError or ValueError."""
+    """
+    Return *cron* in the form that the library cronsim accepts. Raises TypeError or ValueError.
+
+    *has_zone* says whether the job has a time zone, and so may meet daylight saving time.
+    """
     if not isinstance(cron, str):
         raise TypeError(f'cron must be a string, such as "30 2 * * *", not {cron!r}')
     expression = NICKNAMES.get(cron.strip().lower(), cron)

@@ -39,10 +39,10 @@ class BoundedHttpFactory(WrappingFactory):
     """
     Creates HTTP connections, and enforces the limits in a :class:`HttpLimits` on them.
 
-    Invariant: no input raises an exception in the reactor, which would stop the process.
+    Invariant: no input raises an exception in Twisted's event loop, which would stop the process.
     """
 
-    noisy = False
+    noisy = False  # Twisted does not log the factory's start and stop.
 
     def __init__(self, pages: Resource, *, reactor: Any, limits: HttpLimits) -> None:
         super().__init__(_Site(pages, reactor, limits))  # type: ignore[no-untyped-call]

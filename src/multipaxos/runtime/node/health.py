@@ -83,6 +83,7 @@ class Health:
         self._refused_at: dict[DropReason, float] = {}
         """For each reason, the time of the last poll that found a new refusal."""
         self._probing_peers = messenger.probing_peers
+        """The servers that have recently contacted this server, members or not."""
         self._replica = replica
         self._now = now
         self._chain_id = replica.chain_id
@@ -102,7 +103,7 @@ class Health:
 
     def record_position(self, envelope: Envelope, clock: float | None = None) -> None:
         """
-        Record which link the sender of *envelope* has reached.
+        Record which link the sender of *envelope* has reached: its Paxos ``instance``.
 
         *clock* is the sender's clock reading, if known. It is used to estimate the clock drift.
         """
@@ -131,7 +132,7 @@ class Health:
         """Update :attr:`undecided_seconds`; to be called every second or so."""
         replica = self._replica
         has_own_proposal = replica.paxos.wish is not None
-        has_work = has_own_proposal or len(replica.queue) > 0
+        has_work = has_own_proposal or len(replica.queue) > 0  # The queue holds client requests.
         should_progress = has_work and reaches_majority and not replica.is_applying
         link = replica.instance if should_progress else None
         if link is None or link != self._undecided_link:
@@ -142,6 +143,7 @@ class Health:
     def peers_of_other_chains(self) -> list[ProbingPeer]:
         """Return the servers that have contacted this one but have a different chain."""
         local_chain_id = self._replica.chain_id
+        # Skip the peers whose last contact was before this server had its current chain.
         peers = [
             sender
             for sender in self._probing_peers.recent()
@@ -154,7 +156,8 @@ class Health:
         replica = self._replica
         if replica.is_outsider:  # This server is not a member itself.
             return []
-        return [peer for peer in self._probing_peers.recent() if not replica.lists(peer.uid)]
+        is_member_or_joining = replica.lists
+        return [peer for peer in self._probing_peers.recent() if not is_member_or_joining(peer.uid)]
 
     def has_recently_refused(self, refusal: DropReason) -> bool:
         """Return whether messages were recently refused for the reason *refusal*."""

@@ -1,1 +1,1 @@
-"""What an operator sees of a server: its log, its warnings, and its service manager."""
+"""What an operator sees of a server: its log output, its warnings, and its reports to systemd."""

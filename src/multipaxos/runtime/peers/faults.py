@@ -70,7 +70,7 @@ def faults_from_json(decoded: Any, servers: Collection[str]) -> NetworkFaults:
         raise FaultLineError(f"the object may only have {', '.join(sorted(FIELDS))}")
     return NetworkFaults(
         blocked=_parse_pairs(decoded.get("blocked", []), servers),
-        loss=_parse_number(decoded.get("loss", 0.0), "loss", 1.0),
+        loss=_parse_number(decoded.get("loss", 0.0), "loss", maximum=1.0),
         delay_seconds=_parse_number(
             decoded.get("delay_seconds", 0.0), "delay_seconds", DELAY_SECONDS_MAX
         ),
@@ -101,7 +101,7 @@ def _parse_number(decoded: Any, name: str, maximum: float) -> float:
 @dataclass(eq=False)
 class FaultyMessenger:
     """
-    Wraps *messenger*, and drops or delays its messages.
+    Wraps *messenger*, which sends to the other servers, and drops or delays its messages.
 
     *call_later* schedules delayed messages; *on_lost* receives each dropped message and the reason.
     """

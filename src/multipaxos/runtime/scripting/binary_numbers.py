@@ -1,4 +1,4 @@
-"""Turns Lua's numbers into bytes and back, for the libraries ``struct`` and ``cmsgpack``."""
+"""Turns numbers into bytes and back, for ``struct`` and ``cmsgpack`` in Redis' Lua scripts."""
 
 import struct
 from math import copysign, inf

@@ -56,6 +56,7 @@ class BackupSender:
     def __init__(self, back_end: ServerBackEnd, connection: ClientConnection) -> None:
         self._back_end = back_end
         self._port = back_end.port
+        """What all client connections share, such as the clock and the audit log."""
         self._connection = connection
         self._input = connection.request_input
         self._chunks: Iterator[bytes | None] | None = None
@@ -116,7 +117,8 @@ class BackupSender:
         replica = self._back_end.node.replica
         if not replica.chain_id:
             return resp.error("REFUSED this server has no state")
-        return self._begin(Chosen(link=replica.instance - 1, result=None), is_stale=True)
+        last_decided_link = replica.instance - 1
+        return self._begin(Chosen(link=last_decided_link, result=None), is_stale=True)
 
     def _next_chunk(self) -> resp.Reply:
         """
@@ -146,6 +148,7 @@ def _chunks_after_link(
     """Yield None until *replica* has reached *link*, and then a backup of its state."""
     while replica.instance <= link:
         yield None
+    # The user must have access to every database that the state has.
     raise_if_refused(rights.refusal_of_databases(database_numbers(replica.snapshot.value)))
     yield from backup_chunks(replica, CHUNK_CHARACTERS, is_stale=is_stale)
 
@@ -164,6 +167,7 @@ def backup_chunks(
     pages = entry_count(state) - sum(key_counts(state).values())
     optional_fields = {POSSIBLY_BEHIND: int(is_stale), PAGES: pages}
     if charter is not None and charter.users is not None:
+        # The revision and the hash of the replicated list of user accounts.
         optional_fields |= {
             USERS_NUMBER: charter.users.number,
             USERS_DIGEST: int(charter.users.digest, 16),
@@ -180,7 +184,7 @@ def backup_chunks(
             machine=replica.machine.kind,
             version=replica.machine.version,
             rules=asdict(settings) | nonzero_fields,
-            time=replica.time_to_read_at(),
+            time=replica.time_to_read_at(),  # The replicated clock, by which keys expire.
             entries=entries_total,
         )
     )
@@ -193,7 +197,7 @@ def backup_entries(state: State) -> Iterable[tuple[str | None, State]]:
     if isinstance(state, Map):
         entries: Iterable[tuple[str, State]] = flatten_databases(state).items()
         return entries
-    return [(None, state)]
+    return [(None, state)]  # The state is not a key-value map, so it is one entry without a key.
 
 
 def _take_chunk(

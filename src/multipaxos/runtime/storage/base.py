@@ -43,7 +43,7 @@ downgraded. Afterwards an older release must refuse the file, because that relea
 in Paxos with outdated rules.
 """
 FORMAT_WITHOUT_QUOTA = 4
-"""The format version in which new state files are created. It cannot record a quota."""
+"""The format version in which new state files are created. It cannot record a storage quota."""
 FORMAT_WITHOUT_CHARTER = 3
 """The oldest format version that can still be read. It does not record the cluster's members."""
 SUFFIXES = {"log": ".state", "sqlite": ".sqlite3", "json": ".json"}
@@ -54,10 +54,10 @@ TEMPORARY_SUFFIX = ".new"
 
 incarnation_fields = attrgetter("birth", "founders", "founding", "votes_from")
 """
-Returns the fields of a server's state that rarely change. State files store them as "life".
+Returns the fields of a server's state that rarely change.
 
-The fields say which incarnation of the server this is (losing its state starts a new one), how the
-replicated log was created, and the number of the first log entry on which the server may vote.
+In order: its incarnation id (losing its state starts a new incarnation), the chain's first
+members, the link that bootstrapped the chain, and the first link on which the server may vote.
 """
 
 
@@ -140,6 +140,7 @@ def is_replayable(save: Save, before: DurableState) -> bool:
     """
     if not save.decided and save.state.snapshot is not before.snapshot:
         return False
+    # A state's instance is the number of its first undecided link.
     return len(save.decided) == save.state.instance - before.instance
 
 
@@ -182,7 +183,9 @@ class FileStorage(ABC):
     machine: StateMachine
     """The state machine that is used to replay the stored entries of the replicated log."""
     sessions_max: int
+    """How many client sessions the state keeps, to detect duplicate requests."""
     history_max: int
+    """How many recently decided links are kept."""
     files: FileSystem = REAL_FILES
     tell: Callable[[str], None] = lambda _: None
     """Receives warnings for the operator."""
@@ -195,7 +198,7 @@ class FileStorage(ABC):
     If this is false, a file that turns out to be an old copy is refused.
     """
     rescues_state: Callable[[], bool] = lambda: True
-    """Returns whether to write the state to a rescue directory if its file has been deleted."""
+    """Returns whether to write the state from memory to a new directory if its file is deleted."""
 
     saves = 0
     """The number of times that the state has been saved; 0 until it is loaded."""

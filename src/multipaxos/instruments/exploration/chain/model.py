@@ -81,6 +81,7 @@ class ChainModel(Model[State, Action]):
         self.sometimes = dict(self._sometimes_properties())
         """The properties that must hold in at least one state, by their descriptions."""
         if issubclass(replica_class, Pipelining):
+            # An early vote accepts a link before the voter has learned the previous link.
             self.sometimes["a server votes early"] = lambda state: any(
                 process.disk.early_votes for process in self._processes(state)
             )
@@ -100,7 +101,8 @@ class ChainModel(Model[State, Action]):
             for receiver, messages in step.messages:
                 numbers[receiver] = self.servers[receiver].receive(numbers[receiver], messages)
         history = self._history_numbers[RunHistory(calls=initial_calls(self.bounds))]
-        state: State = (*numbers, 0, history)
+        initial_lease_timers = 0
+        state: State = (*numbers, initial_lease_timers, history)
         if self.bounds.elected:
             state = self._elect_first_server(state)
         return [state]
@@ -138,7 +140,7 @@ class ChainModel(Model[State, Action]):
         if history.violation:
             return
         expired_timers = ~self.lease_timers.running(state[-2])
-        facts_by_server = self.checker.facts_by_server(state)
+        facts_by_server = self.checker.facts_by_server(state)  # Bit sets of the visible votes.
         all_facts = reduce(or_, facts_by_server)
         may_crash = history.crashes < self.bounds.crashes
         used_up: set[type] = set() if may_crash else {Restart}
@@ -150,12 +152,13 @@ class ChainModel(Model[State, Action]):
             facts = facts_by_server[server_index], all_facts
             for outcome, local_state in server.outcomes(state[server_index]):
                 event = outcome.event
+                # needs_timer is the bit of a lease timer that must still run for this event.
                 if outcome.needs_timer & expired_timers or type(event) in used_up:
                     continue
                 if (
                     not may_fire
                     and type(event) is FireTimer
-                    and event.timer not in UNCOUNTED_TIMERS
+                    and event.timer not in UNCOUNTED_TIMERS  # Exempt from the bound on firings.
                 ):
                     continue
                 successor = self._next_state(state, server_index, outcome, local_state, facts)
@@ -192,7 +195,7 @@ class ChainModel(Model[State, Action]):
             yield "a master uses number 1", self._uses_number_one
         if self.bounds.master and self.bounds.links > 1 and self._can_change_master():
             yield "mastership passes to another server", self._has_master_changed
-        if self.bounds.joins or self.bounds.losses:
+        if self.bounds.joins or self.bounds.losses:  # A server is added, or loses its disk.
             yield "a server is named a member", self._has_new_member
         if self.bounds.crashes:
             yield "a server restarts within a link", self._has_restarted_mid_link
@@ -217,7 +220,8 @@ class ChainModel(Model[State, Action]):
 
     def _has_new_member(self, state: State) -> bool:
         """Return whether any membership (charter) lists a new incarnation id (birth)."""
-        incarnation_ids = dict(self.servers[0].runner.founding.founders)
+        initial_members = self.servers[0].runner.founding.founders
+        incarnation_ids = dict(initial_members)
         return any(
             member.birth and incarnation_ids.get(member.uid) != member.birth
             for process in self._processes(state)
@@ -226,6 +230,7 @@ class ChainModel(Model[State, Action]):
         )
 
     def _has_restarted_mid_link(self, state: State) -> bool:
+        """Return whether a restarted server has accepted a value for the link in progress."""
         return bool(self.histories[state[-1]].crashes) and any(
             process.disk.acceptor.accepted_id > LOWEST and process.restarts
             for process in self._processes(state)

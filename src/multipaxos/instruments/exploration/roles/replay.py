@@ -1,4 +1,9 @@
-"""Turns a path through the model of single-decree Paxos into a trace that a viewer can draw."""
+"""
+Turns a path from the model checker of single-decree Paxos into a trace that a viewer can draw.
+
+The roles are proposer, acceptor and learner. A learner *resolves* a value when it learns that the
+value is chosen. The trace shows the single decree as link number ``LINK``.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -46,7 +51,7 @@ class RoleReplay(StepTrace):
         self.calls = Counter[PeerID]()
         for uid, server in self.servers.items():
             self.local_states[uid] = server.initial()
-            self.observers[uid].started(memory=True)
+            self.observers[uid].started(memory=True)  # It starts with a saved state.
 
     def replay(self, path: Iterable[Event]) -> None:
         """Trace the steps of *path*."""
@@ -129,7 +134,8 @@ class RoleReplay(StepTrace):
         for proposal in chosen_proposals(self.accepted, self.quorums):
             if (proposal.proposal_id, proposal.value) not in self.chosen:
                 self.chosen.add((proposal.proposal_id, proposal.value))
-                self.observers[""].record("chosen", proposal.traced)
+                cluster_observer = self.observers[""]  # For events that belong to no server.
+                cluster_observer.record("chosen", proposal.traced)
 
 
 def _has_resolved(local_state: RoleState, target: LearnerResolution) -> bool:

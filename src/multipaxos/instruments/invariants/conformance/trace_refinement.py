@@ -1,7 +1,8 @@
 """
 Checks that traced servers take only steps that the specification (``spec/rules.py``) allows.
 
-Unlike a simulation, traces show no incarnation ids, may lack a save, and may use several clocks.
+Unlike a simulation, traces show no incarnation ids, may lack the record of a save to disk, and may
+use several clocks. The base class keeps proposed links in a tree; ``chain`` is the decided path.
 """
 
 from collections.abc import Callable
@@ -18,7 +19,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 Ts = TypeVarTuple("Ts")
 
 UNTRACED_LINKS_MAX = 3
-"""New links that one event may propose: a bid for mastership, updates, and a pipelined link."""
+"""New links that one event may propose: an election, client requests, and a pipelined link."""
 TIMED_RULES = (
     "wait-out-lease",
     "lease-runs",
@@ -28,14 +29,14 @@ TIMED_RULES = (
     "own-renewal",
     "same-term",
 )
-"""The specification's rules about leases. Checking them requires a shared clock."""
+"""The labels of the specification's preconditions about leases, which need a shared clock."""
 
 
 class TraceRefinementChecker(ServiceRefinementChecker):
     """Checks a chain for as long as its traces show all that the rules depend on."""
 
     def __init__(self, applied: AppliedStateChecker, now: Callable[[], float]) -> None:
-        super().__init__(applied, now, rate_error=0.0)
+        super().__init__(applied, now, rate_error=0.0)  # No clock drift is allowed for.
         self.has_shared_clock = True
         self.unverified_links: set[int] = set()
         """The links on which a step was assumed valid, because a save may be missing."""
@@ -66,11 +67,11 @@ class TraceRefinementChecker(ServiceRefinementChecker):
     def require(self, rule: str, condition: bool, /) -> None:
         if condition or (rule in TIMED_RULES and not self.has_shared_clock):
             return
-        is_decision = rule == "accept-quorum"
+        is_decision = rule == "accept-quorum"  # A quorum must have accepted a decided link.
         if is_decision:
             number = len(self.chain)
         else:
-            _, number, _, _ = self.action
+            _, number, _, _ = self.action  # The link number of the step being checked.
         is_uncertain = any(number in links for links in self._uncertain_link_ranges)
         if self._unobserved_voters(number) or is_uncertain:
             # Without an observed quorum, the decision is known only if one value was proposed.

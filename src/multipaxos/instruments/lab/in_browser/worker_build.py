@@ -1,4 +1,8 @@
-"""Build the static site's web worker: Pyodide, and a memory snapshot with our code imported."""
+"""
+Build the web worker that lets our teaching UI run as a static site.
+
+It consists of Pyodide (Python in WebAssembly), and a memory snapshot with our code imported.
+"""
 
 import shutil
 import tempfile
@@ -16,7 +20,7 @@ from multipaxos.instruments.lab.in_browser.pyodide import PyodideError, fetch_py
 
 WORKER_FOLDER = "python"
 MEMORY_SNAPSHOT_FILE = "memory.bin"
-"""This file identifies a folder from an earlier export."""
+"""This file identifies a folder from an earlier build."""
 VERSION_HASH_LENGTH = 16
 COMPILED_FILE_PATTERNS = ("__pycache__", "*.so", "*.pyd")
 
@@ -57,6 +61,7 @@ def _copy_sources(folder: Path) -> None:
         shutil.copytree(
             root, folder / root.name, ignore=shutil.ignore_patterns(*COMPILED_FILE_PATTERNS)
         )
+    # The executable specification of the protocol, which the invariant checkers load.
     shutil.copy(specification.PATH, folder / "multipaxos" / "instruments" / "invariants")
     shutil.copy(typing_extensions.__file__, folder)
 

@@ -12,7 +12,11 @@ from multipaxos.instruments.lab.story.chapter import StoryError
 
 
 def method_excerpt(name: str) -> Mapping[str, object]:
-    """Return the *file*, *line* and *source* of ``Class.method``. Raises StoryError."""
+    """
+    Return the *file*, *line* and *source* of ``Class.method``.
+
+    Raises StoryError, the error for a mistake in the tutorial, if there is no such method.
+    """
     entry = _excerpts_by_method().get(name)
     if entry is None:
         raise StoryError(f"neither the example nor composable_paxos has a method {name}")

@@ -112,7 +112,7 @@ class Choosing(PaxosInstance):
     @property
     @override
     def value(self) -> Value:
-        own_value = self.wish
+        own_value = self.wish  # What the proposer proposes if it is free to choose.
         if own_value is None or not self.quorums.have_promised(self.promised_by):
             return own_value
         return self.solution.ask("choose_value", list(self.promises), own_value)
@@ -138,13 +138,13 @@ deliver C->A Promise, A->C Accept
 deliver B->A Accept
 drop *->* *
 """
-"""Leaves x under 2.A at C, and y under 2.B, which is chosen, at A and B."""
+"""Leaves x at C under proposal 2.A (round 2, server A), and the chosen y at A and B under 2.B."""
 
 HINT = "Of two reported values only the one with the higher number can have been chosen."
 
 EXERCISE = Exercise(
     title="Choosing the value",
-    level=4,
+    level=4,  # Orders the exercises, easiest first.
     skeleton=SKELETON,
     functions=("choose_value",),
     cases=(
@@ -170,9 +170,10 @@ EXERCISE = Exercise(
         ),
     ),
     variations=_variations,
-    roles=Choosing,
+    roles=Choosing,  # Replaces the proposer, acceptor and learner.
     attacks=(
         Run(
+            # "fire" makes a timer expire.
             script=(
                 f"{TWO_ACCEPTED_VALUES_SCRIPT}fire A retransmit\ndeliver A->C Prepare, C->A "
                 "Promise\ndeliver A->C Accept"

@@ -33,8 +33,9 @@ COPIED_FIELD_GROUPS = (
     ("servers", "master", "without"),  # "without" lists the disabled protocol features.
     ("faults",),
     ("variety",),  # The seed for random settings and limits.
-    ("seconds", "rate", "focus", "spares"),  # "focus" names the fault profile.
-    ("sessions", "clients"),
+    # The duration, requests per second, the fault profile, and the servers that may join later.
+    ("seconds", "rate", "focus", "spares"),
+    ("sessions", "clients"),  # "sessions" limits the client sessions that servers keep.
     ("state",),  # The state machine.
     ("founded",),  # Whether the cluster starts out bootstrapped.
 )
@@ -57,6 +58,7 @@ class GuidedSearch:
     ) -> None:
         """Record that run *number* reached *rare_states* and delivered *messages* messages."""
         plan_fields = {name: getattr(plan, name) for names in COPIED_FIELD_GROUPS for name in names}
+        # With plan.operations, a simulated administrator restores backups and the like.
         is_example = messages <= MESSAGES_MAX and not (plan.operations or plan.has_redis_clients)
         for rare_state in rare_states:
             self.counts[rare_state] += 1

@@ -35,7 +35,7 @@ class FaultKind(StrEnum):
     """The kinds of fault that can hit a server or the network."""
 
     CRASH = "crash"
-    CRASH_IN_SAVE = "crash in save"
+    CRASH_IN_SAVE = "crash in save"  # A crash during a write to disk.
     POWER_FAILURE = "power failure"  # One server loses power.
     LOST_DISK = "lost disk"
     POWER_CUT = "power cut"  # All servers lose power.
@@ -44,7 +44,7 @@ class FaultKind(StrEnum):
     PAUSE = "pause"
     STALL = "stall"  # A pause in the middle of handling an event.
     PARTITION = "partition"
-    ONE_WAY = "one-way"
+    ONE_WAY = "one-way"  # A partition in one direction only.
     BRIDGE = "bridge"  # A partition in which both sides reach one server.
     CLOCK = "clock"  # A clock changes its rate.
 
@@ -85,7 +85,7 @@ class FaultPlan:
     is then cut off from the others.
     """
     lost_reply_probability: float = 0.0
-    """The probability that a fault occurs while a server's reply is on its way to a proxy."""
+    """The probability of a fault while a server's reply is on its way to our Redis proxy."""
 
     def without(self, *fault_names: str) -> "FaultPlan":
         """Return a copy without *fault_names*, which are among :data:`SWITCHABLE_FAULTS`."""
@@ -186,6 +186,7 @@ class _LevelBounds:
     extra_delay_seconds: float
     delay_seconds: float
     burst: float
+    """The probability that a message stalls its "wire": all traffic from sender to receiver."""
     burst_seconds: float
     outage_seconds: float
     probabilities: Mapping[FaultKind, float]

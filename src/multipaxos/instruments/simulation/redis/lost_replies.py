@@ -1,4 +1,4 @@
-"""Injects faults after simulated servers commit a request, but before a proxy gets the reply."""
+"""Injects faults after simulated servers commit a request, before our Redis proxy has the reply."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -58,6 +58,7 @@ class LostReplyInjector:
 
     def answered(self, answer: Answer) -> None:
         """If *answer* is for a proxy, decide at random whether a fault delays or loses it."""
+        # own_calls has the requests that servers and proxies have created.
         call = self._cluster.own_calls.get(answer.request_id)
         is_for_proxy = answer.request_id.client.startswith(PROXY_CLIENT_PREFIX)
         if not (self._probability and call and is_for_proxy) or self._nemesis.stopped:
@@ -84,7 +85,7 @@ class LostReplyInjector:
         the one that the reply is for.
         """
         proxy = rng.choice(self._proxies)
-        path = proxy.paths[uid]
+        path = proxy.paths[uid]  # The simulated network path to that server.
         seconds = rng.choice(OUTAGES_SECONDS)
         if not isinstance(kind, FaultKind):
             self._nemesis.log_fault(f"{kind}, between {proxy.name} and {uid}, for {seconds:.3f} s")
@@ -120,7 +121,8 @@ class LostReplyInjector:
             else:
                 self._pause_for(seconds, proxy.paths[uid].reply_gate)
         fault = random_fault(rng, at=0.0, kind=kind, outage_seconds_max=seconds)
-        fault = replace(fault, selector=self._cluster.uids.index(uid), seconds=seconds)
+        target_index = self._cluster.uids.index(uid)
+        fault = replace(fault, selector=target_index, seconds=seconds)
         self._cluster.time.call_later(0.0, lambda: self._nemesis.inject(fault))
 
     def _pause_for(self, seconds: float, *gates: PauseGate) -> None:

@@ -29,7 +29,7 @@ class Messenger(Protocol):
         """Take the members' addresses from *charter*, the cluster's list of members."""
 
     def pack(self, envelope: Envelope) -> Mapping[str, object]:
-        """Return the packets that carry *envelope*, by destination."""
+        """Return the packets for *envelope*, a message with its header, by destination address."""
 
     def unpack(self, packet: object) -> Envelope | None:
         """Return the envelope in *packet*, or None if it is refused."""
@@ -92,7 +92,7 @@ class Addresses:
         self, replica: BaseReplicatedValue, probe_peer: ProbePeer
     ) -> Callable[[Charter], None]:
         """
-        Create a messenger for a server process that is starting.
+        Create a messenger for *replica*, the protocol object of a server that is starting.
 
         Return a function that notifies the messenger of changes to the cluster's member list.
         """

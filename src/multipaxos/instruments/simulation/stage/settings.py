@@ -2,7 +2,8 @@
 The scenario commands that configure a simulated cluster. They must precede all other commands.
 
 They are mixed into ``Stage``, which runs scenario scripts. Each public method is a command, and
-*rest* is the rest of its line. A strategy is a mixin that adds one feature to the protocol.
+*rest* is the rest of its line. A strategy is a mixin that adds one feature to the protocol. The
+strategies and bugs that the docstrings name are arbitrary examples.
 """
 
 from collections.abc import Sequence
@@ -38,7 +39,7 @@ class SettingCommands(StageBase):
 
     def seed(self, rest: str) -> None:
         """``seed 7``: set the random seed."""
-        self.setup.seed = self._parse_int(rest, 0, SEED_MAX, "a seed")
+        self.setup.seed = self._parse_int(rest, minimum=0, maximum=SEED_MAX, description="a seed")
 
     def master(self, rest: str) -> None:
         """Let the servers elect a leader, which is called the master."""
@@ -87,7 +88,7 @@ class SettingCommands(StageBase):
     def newborn(self, rest: str) -> None:
         """Start the servers with empty disks, so that they must create the cluster."""
         self._require_no_arguments(rest)
-        self.setup.founded = False
+        self.setup.founded = False  # The cluster is not bootstrapped yet.
 
     def automatic(self, rest: str) -> None:
         """Deliver messages automatically and without faults, as ``advance`` lets time pass."""

@@ -2,7 +2,8 @@
 Explain trace events about bootstrapping ("founding") a chain, membership, and disk rollbacks.
 
 Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
-The texts call a server's incarnation a life; it ends when the server loses its saved state.
+The texts call a server's saved state its memory, and an incarnation a life; it ends when that state
+is lost. A link "names" a server when it makes the server's current incarnation a member.
 """
 
 from multipaxos.instruments.invariants.names import (
@@ -18,10 +19,12 @@ from multipaxos.trace.plain import voters_in
 
 _REJOIN = "multipaxos.strategies.rejoin:Rejoining"
 
+# The UI shows each rule with the source of its *function*, and highlights the line that has *mark*.
 RULES = (
     Rule(
         id="members",
         title="The earlier links say who votes on a link",
+        # "Behind" some links means: as the successor of exactly those links.
         text="A vote counts only behind the links that it was cast behind. So all voters on a "
         "link agree on who they are, and on what a quorum is, whatever the change was. A change "
         "counts from the link after it.",
@@ -106,6 +109,7 @@ def why_members(context: EventContext) -> RuleExplanation:
     change_link = membership["since"]
     first_link = change_link + 1
     quorum_size = context.quorums.size
+    # "instance" is the number of the server's link in progress.
     if context.server.members is None and context.fields["instance"] > first_link:
         paragraph = f"{context.server_name} reads the members from the current state."
     elif change_link == 0:
@@ -130,7 +134,7 @@ def why_members(context: EventContext) -> RuleExplanation:
 def why_waiting(context: EventContext) -> RuleExplanation:
     """Explain for whom, or for what, a server waits."""
     waits_for = context.fields["waits_for"]
-    if not context.cluster.quorums.has_membership:
+    if not context.cluster.quorums.has_membership:  # The trace is from an older version.
         return "waiting", (
             f"{context.server_name} has no memory, so it asks the others where they are, and waits "
             f"for {join_names(waits_for)}. Once a quorum of others has answered, it knows how far "
@@ -222,7 +226,7 @@ def why_differs(context: EventContext) -> RuleExplanation:
 
 
 def why_where_are_you_sent(context: EventContext) -> RuleExplanation:
-    """Explain a position request."""
+    """Explain a position request, which asks a peer which link it has reached."""
     sender, receiver = context.sender_and_receiver
     if context.fields["chain"]:
         return "forgot", (
@@ -245,7 +249,7 @@ def why_i_am_at_sent(context: EventContext) -> RuleExplanation:
         return "waiting", (
             f"{sender} knows no chain either and says so: if nobody does, they may found one."
         )
-    if not message.get("release"):
+    if not message.get("release"):  # Older servers announce no protocol version.
         return "waiting", (
             f"{sender} says how far it may have voted: to link {link}. The answer names the life "
             f"of {receiver} that asked, so an old one cannot mislead it."

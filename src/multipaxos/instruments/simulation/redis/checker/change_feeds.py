@@ -41,10 +41,11 @@ class ChangeFeedChecker:
         database = connection.route.database
         watcher = f"the {format_call(call)} of {connection.name}"
         violation = partial(InvariantViolation, calls=[call.name])
+        # The request is: MULTIPAXOS WATCH link index [key | PREFIX prefix]
         first = int(call.requests[0][2])
         changes: dict[int, list[tuple[bytes, bytes]]] = defaultdict(list)
         # Both a change and a heartbeat name a link, and so prove that earlier links are complete.
-        newest = first, 0
+        newest = first, 0  # A link, and the index of the next change within it.
         for kind, *fields in connection.changes:
             if kind == b"change":
                 link, index, key, value = fields
@@ -62,6 +63,7 @@ class ChangeFeedChecker:
             if differences:
                 key = format_last_reply([min(differences)[0]])
                 raise violation(NO_GAP, link, f"{watcher} has a wrong value for {key}")
+        # With "gap", the server reports that it cannot send some changes, and ends the stream.
         has_gap = any(event[0] == b"gap" for event in connection.changes)
         has_ended = connection.has_lost_server or has_gap
         if connection.is_open and not has_ended and newest[0] < self._required_link:
