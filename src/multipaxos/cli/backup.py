@@ -99,7 +99,8 @@ def describe_backup(header: BackupHeader) -> str:
 def header_as_dict(header: BackupHeader) -> Mapping[str, Any]:
     """Return *header* as JSON-compatible data."""
     fields = {name: getattr(header, name) for name in header.__struct_fields__}
-    del fields["multipaxos_backup"]
+    del fields["multipaxos_backup"]  # The version of the file format.
+    # "rules" holds the cluster's shared settings, mixed with the header's optional fields.
     settings = {name: value for name, value in header.rules.items() if name not in OPTIONAL_FIELDS}
     fields |= {"entries": header.key_count, "rules": settings}
     return {**fields, POSSIBLY_BEHIND: header.is_possibly_behind}
@@ -181,7 +182,7 @@ def _most_recent_server(targets: Targets) -> Mapping[str, TargetServer]:
 
 def _masters_last(targets: Targets) -> Mapping[str, TargetServer]:
     """Return the servers in the order to try them: the master, which is busiest, comes last."""
-    if len(targets.servers) == 1 and targets.is_explicit:
+    if len(targets.servers) == 1 and targets.is_explicit:  # The user has named this server.
         return targets.servers
     responses = _without_obsolete_chains(targets, fetch_target_statuses(targets))
     masters = {status["master"] for status in successful_statuses(responses).values()}
@@ -190,9 +191,11 @@ def _masters_last(targets: Targets) -> Mapping[str, TargetServer]:
 
 def _without_obsolete_chains(targets: Targets, responses: StatusResponses) -> StatusResponses:
     """
-    Leave out the servers whose chain was superseded by a recovery or a restore.
+    Leave out the servers whose chain was superseded.
 
-    They are kept only if the user chose the servers, and none of the others has a chain.
+    Restoring a backup starts a new chain, and so does a forced recovery after quorum loss. Servers
+    of the old chain are kept only if the user chose the servers, and none of the others has a
+    chain.
     """
     statuses = successful_statuses(responses)
     obsolete = [uid for uid, status in statuses.items() if "given_up_for" in status]

@@ -85,7 +85,8 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
             EXIT_NOT_DONE,
         )
     chain = _force_new_cluster(targets, best, survivor["chain"])
-    record_successor(targets, SuccessorChain(chain, survivor["chain"], _link_at(targets, best)))
+    successor = SuccessorChain(chain, survivor["chain"], _link_at(targets, best))
+    record_successor(targets, successor)
     message = f"{best} continues alone, as chain {chain}"
     other = next((uid for uid in targets.servers if uid != best), "SERVER")
     advice = _next_steps(targets.config.cluster, other)
@@ -98,7 +99,9 @@ def _next_steps(cluster: str, other: str) -> str:
     adding = (
         f"Start other servers without state, and add each, as in 'multipaxos members add {other}'."
     )
-    if cluster == JOIN_CLUSTER_NAME:  # Applications started the servers through multipaxos.join().
+    # With multipaxos.join(), an application's instances ("replicas") run the servers, and share a
+    # secret. Other clusters may encrypt their traffic with a key from ``multipaxos keygen``.
+    if cluster == JOIN_CLUSTER_NAME:
         return f"{adding} Then change the secret, which the lost replicas know."
     return (
         "If there is a cluster key, change it with keygen's --next, which needs --force while the "
@@ -141,7 +144,8 @@ def _refuse_if_quorum_answers(
     with_chain: Mapping[str, Mapping[str, Any]], responses: Mapping[str, Mapping[str, Any]]
 ) -> None:
     voters, quorums = voters_and_quorums(with_chain.values())
-    # A server that "sits out" abstains only for the time being.
+    # A server that "sits out" abstains only for the time being. Older servers report that only in
+    # the string "phase", which with_phase_fields parses.
     responding = {
         uid
         for uid, response in responses.items()
@@ -183,6 +187,7 @@ def _refuse_if_quorum_may_run(
     running = []
     for uid in voters:
         answer = responses.get(uid)
+        # OtherServerError means that a different server has taken over the member's address.
         if isinstance(answer, ClientError) and not isinstance(answer, OtherServerError):
             peer = address_or_none(peers.get(uid) or "")
             addresses = (targets.servers.get(uid), peer)
@@ -224,7 +229,7 @@ def record_successor(targets: Targets, successor: SuccessorChain) -> None:
     """
     from multipaxos.cli.deployment.folder import Deployment, is_deployment_folder
 
-    targets.chain_record().save(successor)
+    targets.chain_record().save(successor)  # A file on this machine.
     path = targets.config.path
     if targets.is_in_config and path and is_deployment_folder(path.parent):
         try:

@@ -56,7 +56,7 @@ def print_changes(
     targets: Targets,
     count_max: int | None = None,
 ) -> None:
-    """Print the changes of *store* from now on, at most *count_max* if given."""
+    """Print the changes that the client *store* sees from now on, at most *count_max* if given."""
     with store.watch(key, prefix=prefix) as changes:
         if not targets.as_json:
             subject = "all changes" if key is None else f"changes of {quote_string(key)}"
@@ -90,7 +90,7 @@ def _has_value(change: Change) -> bool:
 
 def _format_change(change: Change) -> str:
     match change:
-        case Change(key=None, value=value):
+        case Change(key=None, value=value):  # A SET without a key, or a custom state machine.
             message = _format_value(value)
         case Change(key=str(key), value=None):
             status = "is not there" if change.missed else "deleted"

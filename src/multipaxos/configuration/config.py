@@ -17,7 +17,7 @@ A cluster's servers, addresses and settings: built in, or read from a TOML file.
     [settings]                  # optional: any of multipaxos.chain.settings.Settings
     lease_seconds = 2.0
 
-    [history]                   # optional
+    [history]                   # optional: links kept for ``multipaxos history``
     links_max = 10000
 
     [limits]                    # optional
@@ -104,10 +104,10 @@ class Config:
     *cluster_key_file*, which clients do not need. Clients use TLS if *tls* is set.
 
     Servers also admit the users in *users_file*. With a *client_user*, the password is that user's,
-    and servers ignore it. *path* is the configuration file, if any. If that is Patroni's YAML,
-    *patroni* is its ``multipaxos`` section. With *hold_version*, the chain switches to a new state
-    machine version only at an operator's command. *options* are the defaults of
-    ``multipaxos server``.
+    and servers ignore it. *path* is the configuration file, if any. If that is the YAML file of
+    Patroni (PostgreSQL's failover manager), *patroni* is its ``multipaxos`` section. With
+    *hold_version*, the chain switches to a new state machine version only at an operator's command.
+    *options* are the defaults of ``multipaxos server``.
     """
 
     cluster: str
@@ -183,7 +183,7 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
 
 
 def load_servers_or_hosts(path: Path | str, *, reads_password: bool) -> Config:
-    """Like :func:`load_config`, but also accept a Patroni section that lists only ``hosts``."""
+    """Like :func:`load_config`, but Patroni's YAML may give only client addresses (``hosts``)."""
     file = user_path(path)
     with _errors_with_path(path):
         contents = read_yaml_directory(file)
@@ -258,10 +258,12 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
             minimum=1,
             maximum=VALUE_BYTES_MAX,
         ),
-        audit_file=read_path(document, "audit_file", path.parent, "audit.jsonl"),
-        cluster_key_file=read_path(document, "cluster_key_file", path.parent, "cluster.key"),
+        audit_file=read_path(document, "audit_file", path.parent, example="audit.jsonl"),
+        cluster_key_file=read_path(
+            document, "cluster_key_file", path.parent, example="cluster.key"
+        ),
         tls=read_tls(document, path.parent),
-        users_file=read_path(document, "users_file", path.parent, "users.toml"),
+        users_file=read_path(document, "users_file", path.parent, example="users.toml"),
         client_user=None if user is None else check_user_name(user, "client_user"),
         hold_version=read_boolean(document.get("hold_version", False), "hold_version"),
         options=read_defaults(document, path.parent),
@@ -282,7 +284,7 @@ def _read_password(
     document: Mapping[str, object], directory: Path, *, reads_password_file: bool
 ) -> str | None:
     key = "client_password_file"
-    path = read_path(document, key, directory, "password")
+    path = read_path(document, key, directory, example="password")
     if path is None or not reads_password_file:
         return None
     return read_password(path, key)
@@ -318,12 +320,12 @@ def _read_server(uid: str, value: object) -> ServerConfig:
             f"servers.{uid!r} is not a valid server name: use 1 to 16 letters, digits, '_' or '-'"
         )
     table = read_table(value, f"servers.{uid}", ["peer", "client", "metrics"])
-    return ServerConfig(
-        uid=uid,
-        peer=_read_address(table, "peer", uid),
-        client=_read_address(table, "client", uid),
-        metrics=_read_address(table, "metrics", uid) if "metrics" in table else None,
-    )
+    peer = _read_address(table, "peer", uid)
+    client = _read_address(table, "client", uid)
+    metrics = None
+    if "metrics" in table:
+        metrics = _read_address(table, "metrics", uid)
+    return ServerConfig(uid=uid, peer=peer, client=client, metrics=metrics)
 
 
 def _read_address(table: Mapping[str, object], name: str, uid: str) -> Address:
@@ -390,11 +392,13 @@ def _check_settings(settings: Settings) -> None:
             "settings.backoff_seconds_min must not be above settings.backoff_seconds_max, "
             f"which is {settings.backoff_seconds_max:g}"
         )
+    # The chain remembers the last results of sessions_max clients, to recognize their retries.
     if settings.queue_max >= settings.sessions_max:
         raise ConfigError(
             f"settings.queue_max, {settings.queue_max}, must be below settings.sessions_max, "
             f"{settings.sessions_max}: otherwise more requests could wait than the chain remembers"
         )
+    # The head start is how long before its lease ends a master renews it.
     if settings.renewal_head_start_seconds >= settings.held_lease_seconds:
         raise ConfigError(
             "settings.renewal_head_start_seconds must be below the "

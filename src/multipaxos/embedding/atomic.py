@@ -3,7 +3,7 @@ Runs atomic functions (optimistic transactions) at a server that is embedded in 
 
 The base class supports only asyncio. This subclass adds support for Twisted.
 """
-# ruff: noqa: SLF001 - the runner uses the internals of its store, a ReplicatedValue
+# ruff: noqa: SLF001 - the runner uses the internals of ``store``, the embedded server's API object
 
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
@@ -30,7 +30,7 @@ class EmbeddedAtomicRunner(AsyncAtomicRunner):
     @override
     def _new_event(self) -> Any:
         if self._loop.is_twisted:
-            return _TwistedEvent(None)
+            return _TwistedEvent(loop=None)  # Without an asyncio loop, it wraps a Deferred.
         return super()._new_event()
 
     @override

@@ -1,5 +1,5 @@
 """
-Counts the commands and the errors of all clients of a server or a proxy, for INFO and SLOWLOG.
+Counts the commands and errors of all clients of a server or our Redis proxy, for INFO and SLOWLOG.
 
 A command that is submitted to the cluster is counted when its outcome arrives, and its time runs
 from its submission. Any other command, such as PING, is counted when it is read, with a time of
@@ -112,6 +112,7 @@ class Statistics:
         self, client_state: ConnectionState, request: Command, outcome: Outcome, seconds: float
     ) -> None:
         """Count the commands in *request* and their errors. Add a slow request to SLOWLOG."""
+        # A request is one command, or a pipeline or transaction that is packed into one command.
         commands = commands_of(request)
         if (
             request[0] in (PIPELINE, READ_PIPELINE)

@@ -36,7 +36,11 @@ S = TypeVar("S", bound=BaseValue)
 LAST_DATABASE = 15
 
 supervisors: dict[Path, Supervisor] = {}
-"""This process's supervisor for each directory. Two would release each other's file locks."""
+"""
+For each directory, this process's supervisor, which keeps the background server running.
+
+Two supervisors of one directory would release each other's file locks.
+"""
 
 
 def join(
@@ -115,7 +119,7 @@ def redis_url(
     replica's loopback, which is kept running like a voter's server. The call waits only for the
     proxy's port, and not for the cluster. If the proxy cannot start, the log says why.
 
-    *database* is 1 to 15, because database 0 holds the dicts and locks.
+    *database* is 1 to 15, because database 0 holds the store's replicated dicts and locks.
 
     *cache_mib* declares the database a cache: while it is larger than that, arbitrary keys are
     deleted from it, with or without a timeout. By default, nothing is evicted.
@@ -133,7 +137,7 @@ def redis_url(
         )
     if cache_mib is not None and not (type(cache_mib) in (int, float) and 0 < cache_mib < inf):
         raise BadArgumentError(f"cache_mib must be a positive number of MiB, not {cache_mib!r}")
-    if is_frozen():
+    if is_frozen():  # Bundled into an executable, as by PyInstaller.
         raise BadArgumentError("a frozen program has no Python with which to start a proxy")
     with _convert_to_bad_argument_error():
         settings = supervisor.start_proxy(database, cache_mib)

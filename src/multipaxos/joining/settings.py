@@ -86,20 +86,24 @@ class JoinSettings:
 
     @classmethod
     def from_launch_config(cls, directory: Path, launch_config: Mapping[str, Any]) -> Self:
-        """Return the settings that ``launch`` has sent to a background process."""
+        """Return the settings that the application has sent to its background process."""
+        # A process of release 0.10.0 sends neither "metrics" nor "tuning", and may still run after
+        # an upgrade.
+        metrics = None
+        if launch_config.get("metrics"):
+            metrics = Address(**launch_config["metrics"])
         return cls(
             entries=tuple(Entry(*fields) for fields in launch_config["entries"]),
             me=launch_config["own"] and Entry(*launch_config["own"]),
             secrets=tuple(launch_config["secrets"]),
             directory=directory,
-            # A process of release 0.10.0 sends neither field, and may still run after an upgrade.
-            metrics=Address(**launch_config["metrics"]) if launch_config.get("metrics") else None,
+            metrics=metrics,
             tuning=launch_config.get("tuning", {}),
         )
 
     @property
     def proxy_address(self) -> Address:
-        """Where the proxy of ``redis_url`` listens. Raises ConfigError."""
+        """Where this replica's local proxy for Redis clients listens. Raises ConfigError."""
         port = (self.me or self.entries[0]).port + PROXY_PORT_OFFSET
         return parse_address(f"127.0.0.1:{port}", f"the replica's port plus {PROXY_PORT_OFFSET}")
 

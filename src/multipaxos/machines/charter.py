@@ -303,6 +303,7 @@ def _apply_settings_change(charter: Charter, command: Command) -> Charter:
                 raise ValueError("a chain never goes back to an earlier version of its machine")
             return replace(charter, rules=rules)
         case (_, "UNCONVERTED", error):
+            # upgraded() is the state machine's method that converts its state to a new version.
             raise ValueError(
                 f"the version stays, because upgraded() fails on the present state with {error}: "
                 "mend that method or the data, and switch again"

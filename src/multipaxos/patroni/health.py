@@ -55,7 +55,7 @@ def watch_health(section: DcsSettings, key: str, stop_event: Event) -> None:
 
 
 def _fetch_members(store: Value, *, probes_peers: bool = False) -> MemberList:
-    """Return what the connected server knows of the members; *probes_peers* probes them too."""
+    """Ask the server of the client *store* for the members; *probes_peers* probes them too."""
     fetch = partial(fetch_member_list, probes_peers=probes_peers)
     return run_blocking(store._run_in_session(fetch))  # noqa: SLF001
 
@@ -94,7 +94,7 @@ def fault_tolerance_warning(
     The *members* were probed for *probe_seconds*. A member that has not advanced beyond
     *link_before_probes* is lagging. *configured_uids* are the servers in the configuration.
     """
-    membership = to_charter(members)
+    membership = to_charter(members)  # The members, with the quorum sizes of both Paxos phases.
     absent = dict(unavailable_voters(members, probe_seconds))
     for member in members.members:
         if member.votes and member.link is not None and member.link <= link_before_probes:
@@ -116,6 +116,7 @@ def fault_tolerance_warning(
     old_uid = min(absent, key=lambda uid: uid in configured_uids)
     joining_member = membership.member(new_uid)
     if spare_voters < 0:
+        # That command forces a new cluster from one survivor.
         repair_hint = "If they are gone for good, run 'multipaxos recover'"
     elif joining_member and joining_member.replaces == old_uid:
         repair_hint = f"Or start {new_uid}, which is to replace {old_uid}"

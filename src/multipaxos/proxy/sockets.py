@@ -1,5 +1,5 @@
 """
-The proxy's real sockets to the servers, with or without TLS.
+The sockets from our Redis proxy to the cluster's servers, with or without TLS.
 
 They share their TLS code with the client library, so the proxy trusts the same CAs as that library.
 """

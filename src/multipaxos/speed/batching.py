@@ -40,13 +40,15 @@ class Batching(SpeedHooks):
     master lets such updates *linger* until that write comes, or a timer ensures progress. They keep
     their order, and need no link of their own, which would delay the write that they wait for.
 
-    A link may always fill a datagram. A larger one travels by TCP, and a master's renewal has to
-    wait behind it. So links grow only as far as the network has just shown that it can carry them:
-    at the rate of the previous link, the next must take at most half of a renewal's head start.
-    After a pause or a retransmission that rate is low, and links start small again.
+    A link may always fill a datagram. A larger one travels by TCP, and a master's lease renewal has
+    to wait behind it. So links grow only as far as the network has just shown that it can carry
+    them: at the rate of the previous link, the next must take at most half of a renewal's head
+    start, the time from the renewal to the lease's end. After a pause or a retransmission that rate
+    is low, and links start small again.
     A master that pipelines links over a long round trip keeps them within a datagram.
     """
 
+    # Not part of textbook ("plain") multi-Paxos, and only for servers that elect a master.
     strategy = Strategy("batching", is_plain=False, for_masters=True)
 
     link_characters_max: ClassVar = LINK_CHARACTERS_MAX
@@ -132,4 +134,5 @@ class Batching(SpeedHooks):
             growth_factor = GROWTH_FACTOR_MAX if is_fast else budget_seconds / elapsed_seconds
             grown_size = int(previous_size * growth_factor)
             characters = grown_size if grown_size >= TCP_LINK_CHARACTERS_MIN else characters
+        # In JSON, one character may take up to ESCAPE_BYTES_MAX bytes.
         return min(characters, self.link_characters_max, self.link_bytes_max // ESCAPE_BYTES_MAX)

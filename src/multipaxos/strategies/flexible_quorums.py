@@ -23,7 +23,7 @@ class FlexibleQuorums(BaseReplicatedValue):
     of up to three servers use majorities.
     """
 
-    strategy = Strategy("flexible-quorums", is_usual=False)
+    strategy = Strategy("flexible-quorums", is_usual=False)  # Off by default.
 
     @override
     def first_rules(self) -> Rules:

@@ -96,7 +96,8 @@ def sync_file(descriptor: int) -> None:
 
 def sync_path(path: Path) -> None:
     """Flush the file at *path* to disk, including what other processes wrote to it."""
-    descriptor = retry_while_locked(os.open, path, os.O_RDWR if IS_WINDOWS else os.O_RDONLY)
+    flags = os.O_RDWR if IS_WINDOWS else os.O_RDONLY
+    descriptor = retry_while_locked(os.open, path, flags)
     try:
         sync_file(descriptor)
     finally:

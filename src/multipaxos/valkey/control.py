@@ -43,7 +43,11 @@ UNRESPONSIVE_SECONDS_MAX = 30
 RETRY_SECONDS = 0.02
 NOTIFICATIONS = "notify-keyspace-events"
 UNREPLAYED_CATEGORIES = ("read", "admin", "connection", "pubsub", "scripting", "transaction")
-"""The ACL categories that cost no time in a replay. A script's writes are counted separately."""
+"""
+The ACL categories that cost no time when a standby replays the log.
+
+A script's writes are counted separately.
+"""
 MAXCLIENTS_INCREMENTS = (2, 100, 10_000)
 """By how much ``maxclients`` is raised for a moment, until the keeper gets a connection."""
 
@@ -99,7 +103,7 @@ class Valkey:
         """Filled by :meth:`load_script_permission`. Clear it often: clients may change ACLs."""
         self._permission_cache: dict[tuple[bytes, bytes], tuple[list[str], bool | None]] = {}
         """For each user and command, the ACL rules at the last check, and its result."""
-        self._info_command = info_command
+        self._info_command = info_command  # The user's configuration may rename INFO.
         self._not_replayed = {"info"}
         self.password = secrets.token_hex(16)
         self._control: ControlConnection | None = None
@@ -108,7 +112,7 @@ class Valkey:
         self._replication: ReplicationConnection | None = None
         """The connection on which the keeper is the replica."""
         self._configured_notifications = ""
-        """The value of ``notify-keyspace-events`` in the user's file."""
+        """The value of ``notify-keyspace-events`` in the user's configuration file."""
 
     @property
     def is_primary(self) -> bool:
@@ -225,7 +229,8 @@ class Valkey:
         _, _, replicas, *_ = await self._call("ROLE")
         # The keeper itself is one of the replicas.
         has_outside_replica = isinstance(replicas, list) and len(replicas) > 1
-        wanted = {PING_PERIOD: "1" if has_outside_replica else NO_PINGS}
+        period = "1" if has_outside_replica else NO_PINGS
+        wanted = {PING_PERIOD: period}
         if await self.settings(PING_PERIOD) != wanted:
             await self.configure(wanted)
 
@@ -236,7 +241,12 @@ class Valkey:
         return "nopass" in flags and mode["protected-mode"] == "yes"
 
     async def load_script_permission(self, user: bytes, name: bytes) -> None:
-        """Record whether *user* may run the script that makes the command *name* safe to replay."""
+        """
+        Record whether *user* may run the Lua script that wraps the command *name*.
+
+        The keeper wraps commands that would not replay deterministically, such as SORT, so that
+        Valkey replicates their effects instead.
+        """
         reply = await self._call("ACL", "GETUSER", user) or []
         fields = dict(zip(reply[::2], reply[1::2], strict=True))
         rules = " ".join(fields.get(kind, "") for kind in ("commands", "keys", "databases")).split()
@@ -257,6 +267,7 @@ class Valkey:
                 return "to run" not in await dry_run(*arguments)
             return False
 
+        # Except for SORT, a wrapper is needed only if this Valkey can expire hash fields.
         # The zeros are dummy arguments, which satisfy the arity check of ACL DRYRUN.
         is_needed = name == SORT or await may_run(KEEPER_USER, FIELD_EXPIRY_COMMAND, *"00000")
         if not (is_needed and await may_run(user, name, *"000000")):

@@ -1,4 +1,8 @@
-"""Builds Valkey's configuration from the user's file and what its keeper (the sidecar) needs."""
+"""
+Builds Valkey's configuration from the user's file and what its keeper needs.
+
+The keeper is our sidecar process, which runs Valkey and replicates its writes through the cluster.
+"""
 
 import hashlib
 import os
@@ -25,6 +29,7 @@ PING_PERIOD = "repl-ping-replica-period"
 NO_PINGS = str(FOREVER_SECONDS // 2)
 NEEDED_COMMANDS = ("acl", "auth", "client", "config", "psync", "replconf", "replicaof", "role")
 REFUSED_COMMANDS = ("slaveof", "failover", "shutdown", "migrate")
+"""The commands that the keeper refuses to pass on from clients."""
 PROPAGATED_COMMANDS = """del unlink set pexpireat persist select multi exec ping lpop rpop lmove
     rpoplpush srem zpopmin zpopmax hset hsetex hdel hpexpireat hpersist xclaim xgroup xdel xack
     xtrim xsetid xidmprecord""".split()  # noqa: SIM905 - a list would take a line for each

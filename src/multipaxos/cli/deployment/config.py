@@ -1,4 +1,8 @@
-"""Edits ``cluster.toml`` for ``multipaxos setup``, keeping the operator's comments and layout."""
+"""
+Edits ``cluster.toml``, keeping the operator's comments and layout.
+
+``multipaxos setup`` generates the servers' files from the operator's folder (the "set-up").
+"""
 
 import tomllib
 from collections.abc import Mapping

@@ -1,5 +1,5 @@
 """
-Remembers the origins of the objects that a ``ReplicatedDict`` has returned, while they are in use.
+Remembers the origins of the objects that our dict-like client has returned, while they are in use.
 
 An object's *origin* describes the stored JSON that it was decoded from, including the unknown
 fields, which its class does not declare. A later write of the object puts those fields back.
@@ -98,4 +98,4 @@ def _find_live_ids(objects: list[object], strongly_held: Iterable[int]) -> set[i
 
 
 ORIGIN_REGISTRY = OriginRegistry()
-"""All dicts share it, since an object may outlive its dict, and be written to any other dict."""
+"""Shared, since an object may outlive the client that read it, and be written through another."""

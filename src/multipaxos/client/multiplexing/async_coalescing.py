@@ -64,7 +64,7 @@ class AsyncCoalescer(CallCoalescer[AsyncQueuedCall]):
         self, queue: BatchQueue[AsyncQueuedCall], calls: Sequence[QueuedCall] = ()
     ) -> None:
         for call in calls:
-            call.deliver(INTERRUPTED)
+            call.deliver(INTERRUPTED)  # This affects only the calls that have no answer yet.
         queue.in_flight -= 1
         queue.defers_new_calls = False
         while queue.may_send and (calls := queue.pop_batch()):

@@ -1,8 +1,9 @@
 """
 The core of a client: decides what to send to which server, and interprets the answers.
 
-All I/O, clocks and sleeping are left to an :class:`IOBackend`. Disaster recovery, or a restore from
-a backup, replaces the cluster's chain with a successor chain, to which the client then switches.
+All I/O, clocks and sleeping are left to an :class:`IOBackend`. A forced recovery after quorum loss,
+or a restore from a backup, replaces the cluster's chain with a new chain, to which the client then
+switches.
 """
 
 import secrets
@@ -148,7 +149,9 @@ class ClientSession:
     @property
     def master(self) -> Endpoint | None:
         """The master's address, if it is known and worth a new connection."""
-        return None if self.servers.are_slow else self.route.target
+        if self.servers.are_slow:
+            return None  # All servers seem overloaded, and a handshake would add to the load.
+        return self.route.target
 
     # -- with retries, until a deadline ------------------------------------------------------------
 
@@ -324,7 +327,8 @@ class ClientSession:
                 # with an error and keeps escaping such values, which also works.
                 await self.round_trip(encode_resp("MULTIPAXOS", "PACKED"), deadline=deadline)
             self._uses_base64 = self.uses_bytes
-            # A new connection may lead to a server with another chain than the client remembers.
+            # A new connection may lead to a server with another chain than the client remembers,
+            # in memory or in a file (``chain_record``).
             remembers_chain = self.servers.chain or self.servers.chain_record
             if is_discovery_due or (remembers_chain and not is_usable):
                 await self._discover_members(server, deadline=deadline)

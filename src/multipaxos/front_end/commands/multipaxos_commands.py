@@ -76,6 +76,7 @@ COMMANDS.register("MULTIPAXOS HELLO [cluster uid]", "MULTIPAXOS STATUS", needs=A
 COMMANDS.register(
     "MULTIPAXOS HISTORY count", "MULTIPAXOS BACKUP [STALE|NEXT]", needs=READ_ALL_KEYS
 )(local_command)
+# RECOVER forces a new cluster after quorum loss. HANDOVER makes the server *uid* master.
 COMMANDS.register("MULTIPAXOS RECOVER chain [CODES]", "MULTIPAXOS HANDOVER uid", needs=ADMIN)(
     local_command
 )
@@ -105,7 +106,7 @@ def parse_data_command(
     raise_if_refused(config.forbidden_commands.get(upper_name))
     check_sizes(arguments, config)
     command = check_message_size(decode_command(config.machine, upper_name, arguments))
-    if pipelines.is_script_effects(command):
+    if pipelines.is_script_effects(command):  # The writes that a Lua script has made.
         raise InvalidCommandError("ERR only a server can propose the effects of a script")
     command = _inject_time_or_seed(command, machine)
     raise_if_refused(machine.refusal(command))
@@ -179,13 +180,14 @@ def _propose(request: CommandRequest) -> Action:
         ),
         earliest_link=parse_bounded_int(since, "since", INTEGER_MAX, minimum=0),
         command=parse_data_command(name, arguments, request.config, request.client_state.database),
-        encoding=None,
+        encoding=None,  # Reply with the result as JSON, and the number of its link.
         accepts_base64=request.client_state.accepts_base64,
     )
 
 
 @COMMANDS.register("MULTIPAXOS PROXY messages", needs=ANY_USER)
 def _proxy_messages(request: CommandRequest) -> Action:
+    """Serve the requests that our Redis proxy forwards for its clients."""
     return ServeProxyMessages(request.arguments[0])
 
 
@@ -214,6 +216,7 @@ def _read_stale(request: CommandRequest) -> Action:
 
 @COMMANDS.register("MULTIPAXOS WATCH link index [key | PREFIX prefix]", needs=ANY_USER)
 def _watch(request: CommandRequest) -> Action:
+    # The watch starts at a position in the log: a link, and an index among that link's changes.
     link, index, *arguments = request.arguments
     position = (
         parse_bounded_int(link, "link", INTEGER_MAX, minimum=0),
@@ -224,6 +227,7 @@ def _watch(request: CommandRequest) -> Action:
         StreamChanges,
         position=position,
         database=request.client_state.database,
+        # The register is the state machine whose commands may omit the key.
         uses_register_machine=isinstance(unwrap_machine(request.config.machine), Register),
         accepts_base64=request.client_state.accepts_base64,
     )
@@ -234,8 +238,10 @@ def _watch(request: CommandRequest) -> Action:
             raise InvalidCommandError("ERR syntax error")
         case (_,) if why := key_watch_problem(unwrap_machine(request.config.machine)):
             raise InvalidCommandError(f"ERR {why}")
+        case ():
+            return watch(key=None)
         case _:
-            return watch(key=decoded[0] if decoded else None)
+            return watch(key=decoded[0])
 
 
 @COMMANDS.register(
@@ -244,6 +250,7 @@ def _watch(request: CommandRequest) -> Action:
     needs=ANY_USER,
 )
 def _reconfigure(request: CommandRequest) -> Action:
+    # Here *since* is the link of the last reconfiguration that the operator has seen.
     if [argument.upper() for argument in request.arguments] in ([], [b"CHECK"]):
         return local_command(request)
     _, _, subcommand = request.name.partition("|")
@@ -326,7 +333,10 @@ def limit_batch_results(command: Command, result: Result) -> Result:
     characters_left = BATCH_CHARACTERS_MAX
     results = []
     for command_result in result:
-        results.append(command_result if characters_left > 0 else RESEND_ALONE)
+        if characters_left > 0:
+            results.append(command_result)
+        else:
+            results.append(RESEND_ALONE)
         characters_left -= resp.estimated_length(command_result)
     return tuple(results)
 

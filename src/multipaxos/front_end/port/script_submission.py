@@ -30,13 +30,15 @@ def build_pending_script(
 
     The request runs only if all *conditions* hold, such as that no watched key was written.
     """
-    script_request = ScriptRequest([], list(conditions), client_state.encoding.version)
+    resp_version = client_state.encoding.version
+    script_request = ScriptRequest([], list(conditions), resp_version)
     if client_state.login.rights is not ALL_RIGHTS:
         script_request.rights = client_state.login.rights
     conditions_bytes = sum(map(size_in_transaction, script_request.conditions))
     pending_script = PendingScript(script_request, size_bytes=conditions_bytes)
     for action in actions:
         if isinstance(action, Propose):
+            # Some commands may omit their key. with_key fills in the default key.
             script_request.steps.append(Apply(with_key(action.command)))
             pending_script.size_bytes += size_in_transaction(action.command)
             continue

@@ -1,5 +1,5 @@
 """
-Kills leftover node processes when the ``multipaxos attack`` test harness exits or is killed.
+Kills leftover node processes when our fault-injection harness exits or is killed.
 
 This runs as a script in a process of its own. The harness writes a line to its standard input with
 the process id of each node that starts, and the negated id of each node that has ended.

@@ -1,4 +1,8 @@
-"""``multipaxos conform``: check the traces of a cluster against the invariants."""
+"""
+``multipaxos conform``: check the traces (event logs) of a cluster against the invariants.
+
+A trace also names its server's strategies, the mixins that add features to the protocol.
+"""
 
 import sys
 from collections.abc import Callable, Iterable, Mapping
@@ -100,9 +104,13 @@ def conform(
 
 
 def _check_traces(
-    paths: tuple[Path, ...], state: str | None, *, extra: tuple[str, ...], without: tuple[str, ...]
+    paths: tuple[Path, ...],
+    machine_name: str | None,
+    *,
+    extra: tuple[str, ...],
+    without: tuple[str, ...],
 ) -> Verdict:
-    machine = None if state is None else find_machine(state)
+    machine = None if machine_name is None else find_machine(machine_name)
     try:
         with status_line() as line:
             return judge(

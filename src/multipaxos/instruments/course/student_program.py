@@ -1,4 +1,8 @@
-"""Finds the program to run among a student's files, and any other versions of it."""
+"""
+Finds the program to run among a student's files, and any other versions of it.
+
+Students begin with starter code: a server file to complete, and a library whose ``run()`` it calls.
+"""
 
 import codecs
 import re
@@ -68,7 +72,8 @@ def _normalized_text(file: Path) -> str:
     """Return the text of *file*, with its encoding and white space normalized."""
     contents = file.read_bytes()
     is_utf_16 = contents.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = contents.decode("utf-16" if is_utf_16 else "utf-8-sig", errors="replace")
+    encoding = "utf-16" if is_utf_16 else "utf-8-sig"
+    text = contents.decode(encoding, errors="replace")
     return "\n".join(" ".join(line.split()) for line in text.splitlines() if line.strip())
 
 

@@ -17,10 +17,11 @@ EVENTS_MAX = 100_000
 
 class ExampleCluster:
     """
-    Servers of *server_class*, not yet started. A violation raises BrokenRule.
+    Servers of *server_class*, not yet started. A violated invariant raises an exception.
 
-    *example* holds the names that the example's modules define. *trusted_seconds* is how long its
-    master considers a lease valid, or None to measure that.
+    *example* holds the names that the example's modules define. Each letter of *uids* names a
+    server. *trusted_seconds* is how long a master considers its lease valid, or None to measure
+    that.
     """
 
     def __init__(
@@ -77,10 +78,10 @@ class ExampleCluster:
         # This row is removed below, unless a check raises first.
         self.add_history_row(sent.sender, f"sends {sent.description}")
         self.checker.note_sent(sent, self.hosts[sent.sender].disk)
-        if not isinstance(sent.message, Message):
+        if not isinstance(sent.message, Message):  # It is not a message of basic Paxos.
             self.requests.forwarded.add(str(getattr(sent.message, "value", "")))
         same_kind = self.sent_by_route_and_type[sent.sender, sent.receiver, type(sent.message)]
-        if sent.receiver in self.hosts and not same_kind:  # Try the real messenger's encoding.
+        if sent.receiver in self.hosts and not same_kind:  # Try the example's wire encoding.
             datagram = self.example.encode(sent.instance, sent.message)
             self.example.decode(datagram, self.example.MasterServer)
         row = self.history.pop()
@@ -98,7 +99,8 @@ class ExampleCluster:
             return
         method = self.example.method_name(type(sent.message).__name__)
         if hasattr(self.example.MasterServer, method) and not hasattr(host.server, method):
-            return  # It is left over from a run with --master; the messenger ignores it too.
+            # It is left over from a run with master election. A real server ignores it too.
+            return
         self.add_history_row(sent.sender, sent.description, sent.receiver)
         if isinstance(sent.message, Promise):
             receiver = self.checker.server(sent.receiver)

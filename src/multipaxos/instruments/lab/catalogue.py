@@ -1,4 +1,4 @@
-"""Lists, as JSON for the lab's web page, the strategies (server mixins), bugs and settings."""
+"""Lists, as JSON for the simulator's web UI, the strategies (server mixins), bugs and settings."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -14,10 +14,10 @@ LAB_BUGS = [
     name for name, bug in BUGS.items() if bug.plant is None and bug.breaks[0] in INVARIANT_NAMES
 ]
 """
-The injectable bugs that the lab can show.
+The injectable bugs that the web UI (the "lab") can show.
 
-Its servers have no client port, which a bug with a ``plant`` function needs. It checks only the
-invariants in INVARIANT_NAMES.
+A bug with a ``plant`` function patches a server's client port, which the UI's servers lack. The UI
+checks only the invariants in INVARIANT_NAMES.
 """
 
 
@@ -32,6 +32,7 @@ def build_catalogue() -> dict[str, Any]:
 
 
 def _strategy_to_json(name: str) -> Mapping[str, object]:
+    # OPT_IN is off by default everywhere, and OPT_IN_STRATEGIES only in scenario scripts.
     is_opt_in = name in (*OPT_IN, *OPT_IN_STRATEGIES)
     docstring = str(STRATEGIES[name].__doc__).strip()
     return {
@@ -49,7 +50,7 @@ def _bug_to_json(bug: Bug) -> Mapping[str, object]:
         "summary": bug.summary,
         "mistake": bug.mistake,
         "rule": bug.rule,
-        "met": bug.met,
+        "met": bug.met,  # Where the mistake occurs in practice.
         "breaks": [invariant.partition(" ")[0] for invariant in bug.breaks],
-        "master": bug.master,
+        "master": bug.master,  # Whether the bug needs servers that elect a master.
     }

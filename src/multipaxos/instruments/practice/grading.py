@@ -41,13 +41,13 @@ class Grade:
         if assessment is None:
             return (printable(self.student), self.exercise, MISSING, "", "")
         cases = f"{assessment.passed}/{assessment.cases}" if assessment.cases else ""
-        reason = "" if assessment.outcome is Outcome.RIGHT else assessment.said
+        feedback = "" if assessment.outcome is Outcome.RIGHT else assessment.said
         return (
             printable(self.student),
             self.exercise,
             assessment.outcome,
             cases,
-            printable(reason),
+            printable(feedback),
         )
 
 
@@ -68,7 +68,7 @@ def grade(folder: Path, exercises: Exercises, names: Sequence[str]) -> Iterator[
         solution = submissions[student].get(name)
         assessment: Assessment | None
         if isinstance(solution, str):
-            assessment = check_in_subprocess(name, solution)[0]
+            assessment, _output = check_in_subprocess(name, solution)
         else:
             assessment = solution  # The file is missing or unreadable.
         return Grade(student=student, exercise=name, assessment=assessment)
@@ -84,10 +84,14 @@ def as_csv(grades: Iterable[Grade]) -> str:
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(COLUMN_NAMES)
     for result in grades:
-        writer.writerow(
-            f"'{cell}" if cell.startswith(FORMULA_PREFIXES) else cell for cell in result.cells
-        )
+        writer.writerow(map(_escape_formula, result.cells))
     return text.getvalue()
+
+
+def _escape_formula(cell: str) -> str:
+    if cell.startswith(FORMULA_PREFIXES):
+        return f"'{cell}"
+    return cell
 
 
 def _find_student_files(folder: Path) -> Iterator[tuple[str, Sequence[Path]]]:

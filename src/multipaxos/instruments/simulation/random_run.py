@@ -162,7 +162,8 @@ class RandomRun:
     run only if it goes on to cause visible harm.
 
     *messengers* is a factory for the real code with which a server encodes messages and looks up
-    addresses. It is used only if ``plan.operations`` is true.
+    addresses. It is used only with ``plan.operations``, where a simulated operator follows the
+    manual's procedures, such as restoring a backup.
     """
 
     def __init__(
@@ -184,6 +185,7 @@ class RandomRun:
         self.faults: tuple[Fault, ...] = plan.fault_schedule()
         self.requests: tuple[Request, ...] = plan.request_schedule()
         swarm = self.swarm = plan.swarm
+        # Build the class from the plan's protocol mixins (strategies) and its deliberate bug.
         replica_class = replica_class or compose_with(plan.strategies, plan.bug)
         self.cluster = SimulatedCluster(
             plan.uids,
@@ -191,14 +193,15 @@ class RandomRun:
             replica_class=swarm.with_quorums(replica_class),
             driver_class=driver_class,
             settings=plan.sized_settings,
+            # Each server's own class and settings.
             equipment=swarm.replica_specs(
                 plan.strategies, plan.sized_settings, bug=plan.bug, from_old_release=plan.inherited
             ),
             machine=find_machine(plan.state, self._record_machine_error),
             founded=plan.founded or plan.inherited,
             inherited=plan.inherited,
-            first_version=plan.first_version,
-            founders=plan.founders,
+            first_version=plan.first_version,  # Of the state machine.
+            founders=plan.founders,  # The initial members.
             weather=self.fault_plan.network,
             rates=random_clock_rates(plan.seed, plan.uids, plan.clock_error),
             traced=plan.traced,
@@ -208,15 +211,17 @@ class RandomRun:
             audited=audited,
             messengers=messengers if plan.operations else None,
         )
+        # When members change, some servers may bootstrap a second, unrelated chain.
         self.cluster.expects_stray_chains = plan.changes_members
-        self.cluster.has_real_requests = True
+        self.cluster.has_real_requests = True  # Use a real server's code for handling requests.
         self.cluster.gathers_requests = swarm.batches_requests
         reads_after_pauses = swarm.servers and not plan.has_redis_clients
+        generate_read = self._generate_read if reads_after_pauses else None
         self.nemesis = Nemesis(
             self.cluster,
             self.faults,
             clock_error=plan.clock_error,
-            generate_read=self._generate_read if reads_after_pauses else None,
+            generate_read=generate_read,
         )
         self.redis = self._make_redis_run() if plan.has_redis_clients else None
         make_client = partial(
@@ -242,7 +247,7 @@ class RandomRun:
                 nemesis=self.nemesis,
                 suspend_faults=self._suspend_faults,
             )
-        elif plan.spares:
+        elif plan.spares:  # Extra servers, to be added and removed at random.
             self.operator = RandomOperator(
                 self.cluster, seed=plan.seed, permits=self.nemesis.permits
             )
@@ -286,7 +291,7 @@ class RandomRun:
         reported in the result's ``harm`` field.
         """
         try:
-            with collecting_seldom(), reraise_bugs():
+            with collecting_seldom(), reraise_bugs():  # Less garbage collection saves time.
                 with self._patched_environment():
                     self._run_safety_phase()
                     self._run_liveness_phase()
@@ -317,6 +322,9 @@ class RandomRun:
         ]
         redis_counts = Counter[str]() if self.redis is None else self.redis.outcome_counts()
         covered_steps = {step for checker in spec_checkers for step in checker.covered_steps}
+        operator_steps: Mapping[StepKind, int] = {}
+        if self.runbook:
+            operator_steps = +self.runbook.step_counts  # The plus drops counts of zero.
         is_check_abandoned = any(checker.abandoned_reason for checker in spec_checkers)
 
         def count(kind: type[Outcome]) -> int:
@@ -324,7 +332,7 @@ class RandomRun:
 
         return RunResult(
             happened=dict(self.nemesis.fault_counts),
-            steps_taken=+self.runbook.step_counts if self.runbook else {},
+            steps_taken=operator_steps,
             links=len(cluster.invariants.chosen),
             requests=len(calls) + redis_counts.total(),
             answered=len(committed_calls) + redis_counts["answered"],
@@ -374,6 +382,7 @@ class RandomRun:
             self.runbook.start()
         if self.replays is not None:
             self.replays.replay_periodically(lambda: self.nemesis.failed_servers)
+        # Planned transfers of mastership.
         schedule_hand_overs(
             self.cluster, self.fault_plan.hand_over_count, seconds=self.plan.seconds
         )
@@ -391,6 +400,7 @@ class RandomRun:
 
     def _set_conditions(self, *, healthy: bool) -> None:
         """Make the network and disks healthy if *healthy* is true, else as bad as planned."""
+        # Neither network model has faults, but CALM has random delays.
         healthy_network = NONE if self.plan.faults == "none" else CALM
         self.cluster.network.weather = healthy_network if healthy else self.fault_plan.network
         for uid, config in self.swarm.servers.items():

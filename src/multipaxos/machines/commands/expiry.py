@@ -43,6 +43,8 @@ TOO_MUCH_TO_WATCH = (
 STAMP_CHARACTERS_MAX = 32
 
 COMMANDS = DeclarationTable()
+# These decorators declare a command by its syntax. ``is_cheap`` says that it neither copies a value
+# nor visits all keys, so that the server need not estimate its running time (its cost) first.
 reads = COMMANDS.reads
 writes = COMMANDS.writes
 
@@ -83,7 +85,7 @@ def _expire(
     compares_unix_times: bool = True,
 ) -> Result:
     options = {*map(ascii_upper, conditions)}
-    old = keyspace.expiry(key)
+    old = keyspace.expiry(key)  # Empty for never. An absolute time has Unix ms as a second item.
     # For GT and LT, a key without an expiry time of its own counts as living for ever.
     remaining = keyspace.time_until(old) if options & {"GT", "LT"} else None
     if compares_unix_times and remaining is not None and ttl.unix_ms is not None and len(old) > 1:
@@ -167,7 +169,7 @@ _reads_ttl("PTTL key", "PEXPIRETIME key [now]")(partial(_ttl, MILLISECOND))
 
 @_reads_ttl("MPTTL key [key ...]")
 def _ttl_many(keyspace: Keyspace, *key_names: str) -> Result:
-    """Return the PTTL of each key. The migration tool needs this, as it copies millions of keys."""
+    """Return the PTTL of each key. Our migration tool needs this, as it copies millions of keys."""
     return tuple([_ttl(MILLISECOND, keyspace, key) for key in key_names])
 
 
@@ -210,6 +212,7 @@ def _remove_expired(keyspace: Keyspace, *key_names: str) -> Result:
 @reads("PRESENT key [key ...]", is_cheap=True)
 def _count_present(keyspace: Keyspace, *key_names: str) -> Result:
     """Count the keys that exist. Unlike with EXISTS, each may be in a different database."""
+    # select_for_each selects the database that a name's prefix gives, and yields the bare key.
     return sum(map(keyspace.exists, keyspace.select_for_each(key_names)))
 
 
@@ -238,7 +241,7 @@ def _fingerprints(keyspace: Keyspace, *key_names: str) -> Result:
     "STAMP key stamp",
     converters={"stamp": length_limited("stamp", STAMP_CHARACTERS_MAX)},
     is_cheap=True,
-    is_quota_exempt=True,
+    is_quota_exempt=True,  # Allowed even if the stored data is at its size limit.
 )
 def _stamp(keyspace: Keyspace, key: str, stamp: str) -> Result:
     """

@@ -68,6 +68,7 @@ def reports_idle_times(read: Command) -> bool:
 
 
 def _elapsed_ms(keyspace: Keyspace, milliseconds: int) -> int:
+    """Return the time since *milliseconds*, a reading of the clock that all servers share."""
     microseconds_until = keyspace.time_until((milliseconds * MILLISECOND,)) or 0
     return max(0, -microseconds_until // MILLISECOND)
 
@@ -75,6 +76,7 @@ def _elapsed_ms(keyspace: Keyspace, milliseconds: int) -> int:
 @_declare_report(
     "XPENDING key group [[IDLE min-idle] start end count [consumer]]",
     converters=STREAM_CONVERTERS,
+    # The reply's RESP types, without and with a count. PLAIN means the default encoding.
     reply_shape=array(PLAIN, PLAIN, PLAIN, ARRAY),
     shape_by_option={"count": PLAIN},
 )
@@ -129,7 +131,7 @@ def _check_info(parsed: ParsedArguments) -> None:
     converters={**STREAM_CONVERTERS, "count": parse_int, FINAL_CHECK: _check_info},
     reply_shape=array(MAP),
     shape_by_option={
-        "FULL": _map_ending_in(9, _map_ending_in(7, MAP)),
+        "FULL": _map_ending_in(9, _map_ending_in(7, MAP)),  # A stream has 9 fields, a group 7.
         "STREAM": MAP,
         "HELP": PLAIN,
     },

@@ -32,14 +32,15 @@ def decode_command(machine: StateMachine, name: str, arguments: Iterable[bytes])
     """
     Convert the bytes that a client has sent into a command, which consists of strings.
 
-    For a built-in machine, binary values are encoded in base64. In all other arguments, such as
-    keys, only the bytes that are not valid UTF-8 are escaped, so that the argument stays readable.
-    See :mod:`multipaxos.machines.texts`.
+    For a built-in state machine (a KeyedMachine), binary values are encoded in base64. In all other
+    arguments, such as keys, only the bytes that are not valid UTF-8 are escaped, so that the
+    argument stays readable. See :mod:`multipaxos.machines.texts`.
     """
-    unwrapped = unwrap_machine(machine)
+    unwrapped = unwrap_machine(machine)  # Without the wrapper that adds pipelines.
+    # Base64 is used only in the versions that also limit a request's estimated running time.
     if not (has_cost_limit(machine) and isinstance(unwrapped, KeyedMachine)):
         return (name, *map(text_of, arguments))
-    if name in PIPELINE_NAMES:
+    if name in PIPELINE_NAMES:  # A pipeline or transaction, packed into one command.
         arguments = [*arguments]
         if decoded := _decode_if_ascii(arguments):
             return (name, *decoded)
@@ -95,7 +96,7 @@ def bind_to_database(machine: StateMachine, command: Command, database: int) -> 
     name = command[0]
     if not database:
         return command
-    if name in COMMANDS and not COMMANDS[name].publishes:
+    if name in COMMANDS and not COMMANDS[name].publishes:  # Pub/Sub ignores databases.
         built_in = cast("KeyedMachine", unwrap_machine(machine))
         return append_database(built_in.with_key(command), database)
     if name in PIPELINE_NAMES:

@@ -36,7 +36,7 @@ class DueTimes:
                 raise ValueError("zone needs cron, because every_seconds counts from 1970 in UTC")
         self._zone = self._cron_zone = resolve_zone(zone)
         if isinstance(zone, tzinfo):
-            self._cron_zone = FoldAwareZone(zone)
+            self._cron_zone = FoldAwareZone(zone)  # Applies PEP 495 to skipped and repeated times.
         self._interval_ms = round(1000 * (every_seconds or 0))
         if cron is None:
             self._cron = None

@@ -10,7 +10,7 @@ from multipaxos.machines.guard import format_traceback
 from multipaxos.runtime.node.operator_log import LOGGER
 
 ALARM_SECONDS = 900
-"""How long the alarm lasts after the newest internal error."""
+"""How long after the newest internal error the operator is still alerted to it."""
 REPEAT_SECONDS = 60
 """Errors that are raised at the same place are logged at most once in this time."""
 LINE_CHARACTERS_MAX = 300
@@ -25,7 +25,7 @@ class InternalErrors:
     """Observes the internal errors of this process, from :meth:`start` until :meth:`stop`."""
 
     def __init__(self, uid: str | None, now: Callable[[], float]) -> None:
-        """Log on behalf of the server *uid*, or of a proxy if *uid* is None."""
+        """Log on behalf of the server *uid*, or of our Redis proxy if *uid* is None."""
         self.count = 0
         """
         The number of internal errors so far.

@@ -1,4 +1,4 @@
-"""Prints the log of a stand-alone server or a proxy, each line with a timestamp."""
+"""Prints the log of a server process or of our Redis proxy, each line with a timestamp."""
 
 import logging
 import sys
@@ -40,8 +40,8 @@ class _Printer(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         level = record.levelname.lower()
         attributes = vars(record)
-        # A record without an event is a free-form error message. It may span lines, and goes to
-        # standard error.
+        # Structured records have an "event", a fixed name for what happened. Any other record is a
+        # free-form error message. It may span lines, and goes to standard error.
         stream = sys.stdout if "event" in attributes else sys.stderr
         message = capitalized(record.getMessage())
         if isinstance(stream, JsonLines):

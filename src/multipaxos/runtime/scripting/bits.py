@@ -44,9 +44,15 @@ _OPERATIONS: Mapping[bytes, Callable[..., int | bytes]] = {
 }
 
 
+def _to_unsigned(number: float) -> int:
+    if not math.isfinite(number):
+        return 0
+    return round(number) & MASK
+
+
 def operate(name: bytes, *numbers: float) -> int | bytes | None:
     """Return the result of the operation *name* on *numbers*; None if there are too few."""
-    operands = [round(number) & MASK if math.isfinite(number) else 0 for number in numbers]
+    operands = [_to_unsigned(number) for number in numbers]
     try:
         result = _OPERATIONS[name](*operands)
     except TypeError:

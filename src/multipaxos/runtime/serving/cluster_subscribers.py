@@ -101,9 +101,9 @@ class ClusterSubscribers:
         Yield partial counts, which the caller adds up. Each takes little time to compute, so that
         the caller can do other work in between.
         """
-        name = as_latin1(channel)
+        name = as_latin1(channel)  # One character per byte, since Redis matches bytes.
         receivers = self._remote_count(kind, channel)
-        cost = 0
+        cost = 0  # The estimated nanoseconds since the last yield.
         # Patterns do not apply to shard channels.
         reports = [*self._reports.values()] if kind is SubscriptionKind.CHANNEL else []
         for report in reports:

@@ -131,6 +131,7 @@ class BlockLog:
             self._total_bytes = 0
             self._current_bytes = 0
         self.changed_bytes = None
+        # Flattening merges the numbered Redis databases into one mapping, with prefixed keys.
         items = yield from _diff(flatten_databases(old), flatten_databases(new), keys)
         appended = count = 0
         while True:
@@ -233,7 +234,7 @@ def encode_blocks(entries: Map[str, State]) -> Iterator[bytes]:
 def read_block(encoded: bytes, entries: StateBuilder) -> int:
     """Apply the block in *encoded* to *entries*; return how many keys it names."""
     block = decode(encoded, _decoder)
-    entries.update(map_values(freeze, block.set))
+    entries.update(map_values(freeze, block.set))  # The state holds only immutable values.
     entries.remove(block.gone)
     return len(block.set) + len(block.gone)
 
@@ -247,10 +248,10 @@ def keys_used_by_links(
     Return None if the state machine cannot tell the keys. Also return None if there are more than
     *requests_max* requests, because it is then cheaper for the caller to compare the whole state.
     """
-    updates = [link.updates for link in links if isinstance(link, Updates)]
-    if sum(map(len, updates)) > requests_max:
+    batches = [link.updates for link in links if isinstance(link, Updates)]
+    if sum(map(len, batches)) > requests_max:
         return None
-    return machine.keys_of_all(update.command for batch in updates for update in batch)
+    return machine.keys_of_all(request.command for batch in batches for request in batch)
 
 
 def _build_block(items: Iterator[_Item]) -> _Block:
@@ -265,7 +266,7 @@ def _build_block(items: Iterator[_Item]) -> _Block:
             entries[key] = value
             size += len(value)
         else:
-            encoded = to_json(thaw(value))
+            encoded = to_json(thaw(value))  # thaw turns immutable containers into JSON's types.
             entries[key] = msgspec.Raw(encoded)
             size += len(encoded)
         size += len(key)

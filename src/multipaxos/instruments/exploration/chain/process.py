@@ -19,9 +19,10 @@ IGNORED_TIMERS = frozenset({Timer.SYNC, Timer.CATCH_UP, Timer.REJOIN})
 """
 Timers that only serve to find out who is behind, which the model covers without them.
 
-Each server sends a Sync to all others at its start, and the network keeps it for ever. A server at
-a later link can therefore answer with its state at any moment. Any further Sync gets the same
-answer and has no other effect. Nor does a repeated request to become a member add anything.
+At its start, each server reports its position to all others in a Sync message, which the network
+keeps for ever. A server at a later link can therefore answer with its state at any moment. Any
+further Sync gets the same answer and has no other effect. Nor does a repeated request to become a
+member add anything.
 """
 
 RANDOM_ID_BITS = 64
@@ -68,11 +69,11 @@ class DeterministicRandom(Random):
         if k != RANDOM_ID_BITS:
             raise UnsupportedRandomnessError
         assert self.owner is not None, "the chance belongs to a process"
-        link, count = self.id_counter
-        instance = self.owner.instance
-        count = count + 1 if instance == link else 1
-        self.id_counter = (instance, count)
-        return (self.server + 1) << 48 | self.restarts << 32 | instance << 16 | count
+        last_link, count = self.id_counter
+        link = self.owner.instance
+        count = count + 1 if link == last_link else 1
+        self.id_counter = (link, count)
+        return (self.server + 1) << 48 | self.restarts << 32 | link << 16 | count
 
 
 class ProcessState(NamedTuple):
@@ -119,8 +120,9 @@ class ProcessState(NamedTuple):
             timers.discard(timer)
             if seconds is not None and timer not in IGNORED_TIMERS:
                 timers.add(timer)
+        disk = self.disk if outbox.save is None else outbox.save.state
         return self._replace(
-            disk=self.disk if outbox.save is None else outbox.save.state,
+            disk=disk,
             timers=frozenset(timers),
             pending_reads=outbox.reads + self.pending_reads,
             halted=self.halted or outbox.halt is not None,

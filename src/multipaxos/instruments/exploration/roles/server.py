@@ -48,7 +48,7 @@ class SentMessage:
             sender=self.sender,
             receiver=self.receivers[0],
             chain_id="",
-            instance=LINK,
+            instance=LINK,  # The only Paxos instance in this model.
             message=self.message,
         )
 
@@ -134,7 +134,7 @@ class RoleServer:
 
     As in :meth:`multipaxos.chain.replicated_value.BaseReplicatedValue.take_outbox`, the server
     first receives its own messages, then saves, then sends. With *separate_learners*, acceptances
-    are not delivered.
+    are not delivered. *rounds* is the most rounds that the server may begin.
     """
 
     uid: PeerID
@@ -148,7 +148,7 @@ class RoleServer:
     def initial(self) -> RoleState:
         """Return the server as it starts for the first time."""
         instance = self._new_instance(AcceptorState())
-        return RoleState(0, paxos_instance_key(instance), None, instance)
+        return RoleState(rounds=0, key=paxos_instance_key(instance), broken=None, instance=instance)
 
     def run_event(self, before: RoleState, event: Event) -> RoleTransition | None:
         """Return what *event* leads to; None if it cannot happen, or changes nothing."""
@@ -162,6 +162,7 @@ class RoleServer:
         return None if execution.rounds > self.rounds else execution.finish()
 
     def _new_instance(self, saved: AcceptorState) -> PaxosInstance:
+        # As in a real server, skip the proposal number that is reserved for the master.
         return self.roles(self.uid, self.quorums, saved, lowest_number=LOWEST_ORDINARY_NUMBER)
 
     def _restart(self, before: RoleState) -> RoleTransition | None:
@@ -233,7 +234,7 @@ class _EventExecution:
 
     def _send(self, message: Reply) -> None:
         match message:
-            case None | Resolution():
+            case None | Resolution():  # A Resolution only reports the chosen value locally.
                 return
             case Promise() | Nack():
                 self._send_to((message.proposal_id.uid,), message)

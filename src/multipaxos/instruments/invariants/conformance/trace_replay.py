@@ -50,7 +50,7 @@ def _parse_vote_event(kind: str, fields: Any) -> Event:
     }
     if kind != "promised":
         details["value"] = parse_link(fields["value"])
-    if kind == "accepted early":
+    if kind == "accepted early":  # A pipelined vote, cast before the previous link was decided.
         details["after"] = fields["after"]
     return Event(kind=EventKind(kind), template="", details=details)
 
@@ -67,6 +67,7 @@ def _needs_a_save(line: TraceLine) -> bool:
     fields = line.event.fields
     if line.event.kind == "sent":
         return fields["message"]["type"] in {"Promise", "Accept", "Accepted"}
+    # "resolved" and "learned" both report that a link is decided.
     return line.event.kind in {"promised", "accepted", "resolved", "learned", "caught up"}
 
 
@@ -81,6 +82,7 @@ class TracedServer:
     disk: ObservedDisk
     """The saved state, and the incarnation number (``life``)."""
     gaps: TraceGaps
+    """What the traces are known to lack."""
     process_checker: ServerCheck | None = None
     """The checker of its process, once that has started."""
     may_have_untraced_save: bool = False
@@ -137,6 +139,7 @@ class TracedServer:
             if link < state.instance or number <= saved:
                 return
         voters = (uid for uid, _ in self.invariants.votes.link_record(link).early_votes)
+        # MASTERS_NUMBER is the proposal number that is reserved for the master.
         if is_acceptance and number.number == MASTERS_NUMBER and self.uid in voters:
             return  # An early (pipelined) vote, which was saved, has taken effect.
         if not self.may_have_untraced_save:
@@ -164,7 +167,7 @@ class TracedServer:
                     )
             case "lease ended" | "stopped" | "halted" | "crashed":
                 self.lease_ends_at = 0.0
-            case "forgot":
+            case "forgot":  # The server has found that its disk was rolled back.
                 self._incarnation_count += 1
             case "clock rate":
                 remaining_seconds = max(0.0, self.lease_ends_at - line.event.seconds)
@@ -185,13 +188,13 @@ class TracedServer:
         state = DurableState(
             birth=f"life {self._incarnation_count}",  # Traces lack the real incarnation id.
             instance=fields["instance"],
-            votes_from=fields["votes_from"],
+            votes_from=fields["votes_from"],  # The first link on which it may vote.
             acceptor=AcceptorState(
                 promised_id=promised,
                 accepted_id=accepted,
                 accepted_value=None if accepted == LOWEST else parse_link(fields["value"]),
             ),
-            snapshot=UNSEEN_SNAPSHOT,
+            snapshot=UNSEEN_SNAPSHOT,  # A placeholder: traces lack the state machine's data.
         )
         # unplain() converts JSON data into objects, and plain() does the reverse.
         decided: tuple[DecidedLink, ...] = unplain(fields["decided"], tuple[DecidedLink, ...])
@@ -209,8 +212,9 @@ class TracedServer:
         caught_up = self._pending_catch_ups
         self._pending_catch_ups = []
         for fields in caught_up:
+            immutable_value = freeze(fields["value"])
             self.invariants.applied.check_caught_up_value(
-                self.uid, fields["instance"], freeze(fields["value"])
+                self.uid, fields["instance"], immutable_value
             )
 
     def check_answer(self, line: TraceLine, earlier: Outcome | None, called_at: float) -> None:
@@ -378,7 +382,7 @@ class TraceReplay:
             self._finish_pending_save()
         self.line = line
         self.time = event.seconds
-        if event.kind == "trace":
+        if event.kind == "trace":  # The header of a trace.
             self.use_quorums(line)
             return
         if server is None:

@@ -21,7 +21,11 @@ SEPARATOR = "\n"
 SCANNED_CHARACTERS_MAX = 5_000_000_000
 """Scanning more characters than this costs more time than it saves."""
 PARTIALLY_OBSERVING_COMMANDS = frozenset({"GETRANGE", "SETRANGE", "FINGERPRINT", EXPECT})
-"""Commands that let a client observe a string without receiving all of it."""
+"""
+Commands that let a client observe a string without receiving all of it.
+
+FINGERPRINT returns a hash of a value. EXPECT is a transaction's condition on the result of a read.
+"""
 
 
 def merge_unobserved_values(
@@ -31,7 +35,8 @@ def merge_unobserved_values(
     has_partial_reads = any(
         not PARTIALLY_OBSERVING_COMMANDS.isdisjoint(op.command) for op in operations
     )
-    if has_partial_reads or not isinstance(unwrap_machine(machine), Register | Dictionary):
+    is_built_in_machine = isinstance(unwrap_machine(machine), Register | Dictionary)
+    if has_partial_reads or not is_built_in_machine:
         return list(operations)
     written = [_written_string(operation, machine) for operation in operations]
     all_strings = SEPARATOR.join(

@@ -14,7 +14,7 @@ NAMED_CLIENT = "order"
 def link_label(link: Any) -> str:
     """Return the label of *link*, which is JSON data from a trace."""
     match link:
-        case {"type": "Updates", "updates": [*updates]}:
+        case {"type": "Updates", "updates": [*updates]}:  # A batch of client requests.
             return ", ".join(
                 command_label(update["command"], update["request_id"]) for update in updates
             )
@@ -28,7 +28,7 @@ def command_label(command: Sequence[str], request_id: str) -> str:
     """
     Return the label of *command*: for a write, its last argument.
 
-    If the chapter has named the *request_id*, its number follows: ``w#17``.
+    For a request of NAMED_CLIENT, the sequence number from *request_id* follows: ``w#17``.
     """
     label = describe_reconfiguration(command)
     if not label:
@@ -43,6 +43,7 @@ def message_labels(message: Mapping[str, Any]) -> dict[str, Any]:
     labels: dict[str, Any] = {"kind": message["type"]}
     if "proposal_id" in message:
         labels["number"] = message["proposal_id"]
+    # "had" is the proposal that the acceptor had accepted before it promised.
     if message["type"] == "Promise" and message["accepted_value"] is not None:
         labels["had"] = [message["accepted_id"], link_label(message["accepted_value"])]
     if message["type"] == "Nack":

@@ -78,7 +78,7 @@ class Shrinker:
         self.attempts += 1
         try:
             violation = self.run_plan(candidate)
-        except Exception:  # noqa: BLE001 - a user's mixin may crash in the smaller run
+        except Exception:  # noqa: BLE001 - a user's protocol extension may crash in the smaller run
             return False
         if violation is None or violation.name != self.invariant_name:
             return False
@@ -115,12 +115,13 @@ class Shrinker:
 
     def _leave_out_faults(self) -> None:
         numbers = tuple(fault.number for fault in self.plan.fault_schedule())
+        # The simulated operator's steps, such as restoring a backup, are shrunk like faults.
         numbers += tuple(step.number for step in self.plan.step_schedule())
         minimize(numbers, lambda kept_numbers: self._keep_if_failing(kept_faults=kept_numbers))
 
     def _leave_out_random_requests(self) -> None:
         """
-        Keep trying random selections of the requests, each at a slightly different rate.
+        Keep trying random selections of the requests, each at a slightly different request rate.
 
         A race between clients needs luck as well as the right requests, and leaving out any request
         changes the timing of the others. So a selection that passes once may still hold the cause.

@@ -125,7 +125,7 @@ _QUICK_ROUNDS = {
 _SHORT_TIMEOUTS = {**_SHORT_LEASES, **_QUICK_ROUNDS}
 _REDIS_PROFILE = FaultProfile(
     settings={**_SHORT_TIMEOUTS, "lease_seconds": 0.5, "catch_up_seconds": 0.05},
-    limits={"link_bytes_max": 65536, "part_characters": 4096},
+    limits={"link_bytes_max": 65536, "part_characters": 4096},  # A part is a snapshot chunk.
     needs_all_strategies=True,
     has_redis_clients=True,
     weight=0,
@@ -140,11 +140,11 @@ _REDIS_PROFILE = FaultProfile(
     outages_seconds=(0.02, 0.15, 0.7),
     permanent_failures=(*PermanentFailure, PermanentFailure.NONE, PermanentFailure.NONE),
     plan_overrides={
-        "state": "dictionary",
-        "inherited": False,
-        "sessions": None,
+        "state": "dictionary",  # The key-value state machine.
+        "inherited": False,  # The cluster was not created by an older release.
+        "sessions": None,  # The default limit on client sessions.
         "seconds": 3.0,
-        "rate": 100.0,
+        "rate": 100.0,  # Requests per second.
     },
 )
 
@@ -154,7 +154,7 @@ FAULT_PROFILES: Final[Mapping[str, FaultProfile]] = {
         settings={"retransmit_seconds": 0.02, "catch_up_seconds": 0.02, "rejoin_seconds": 0.02},
         limits={"part_characters": 1, "kept_links_max": 0},
         strategies=("parts",),
-        competing_strategies=("replay",),
+        competing_strategies=("replay",),  # Catching up link by link.
         extra_keys=3,
         faulty_messages=(SnapshotPart, FetchPart),
         delay_seconds=0.02,
@@ -235,6 +235,7 @@ FAULT_PROFILES: Final[Mapping[str, FaultProfile]] = {
         outages_seconds=(0.01, 0.3),
         plan_overrides={"state": "dictionary", "seconds": 4.0, "rate": 30.0, "clients": 5},
     ),
+    # These differ only in the workload of their Redis clients.
     **dict.fromkeys(
         ("service", "scripts", "collections", "waiting", "groups", "proxy"), _REDIS_PROFILE
     ),
@@ -294,10 +295,12 @@ def apply_fault_profile(
     swarm: SwarmConfig, profile: FaultProfile, source: RandomSource
 ) -> SwarmConfig:
     """Return a copy of *swarm*, a run's random conditions, adjusted to fit *profile*."""
+    # How far the quorum of phase 1 exceeds a majority.
+    quorum_shift = 0 if profile.needs_all_strategies else swarm.quorum_shift
     return replace(
         swarm,
         limits={**swarm.limits, **profile.limits},
-        quorum_shift=0 if profile.needs_all_strategies else swarm.quorum_shift,
+        quorum_shift=quorum_shift,
         servers=dict(_random_server_configs(profile, swarm.servers, source.child("servers"))),
         triggered_faults=tuple(_random_triggered_faults(profile, source.child("aims"))),
         message_faults=dict(_random_message_faults(profile, source.child("messages"))),

@@ -70,6 +70,9 @@ class SimulatedNode(Server):
         """Defers callbacks while the process is paused."""
         self.transports: dict[Transport, None] = {}
         """The open client connections of this server."""
+        metrics = None
+        if rng.random() < METRICS_PROBABILITY:
+            metrics = Metrics(replica.machine)
         super().__init__(
             ServerOptions(
                 config=replace(config, settings=replica.settings),
@@ -80,7 +83,7 @@ class SimulatedNode(Server):
             replica=replica,
             storage=process.storage,
             observer=_CallReporter(process),
-            metrics=Metrics(replica.machine) if rng.random() < METRICS_PROBABILITY else None,
+            metrics=metrics,
             certificate=None,
             clock=SimpleNamespace(seconds=server.clock.peek, stop=lambda: None),
             reactor=SimulatedReactor(server.clock, rng.choice(ITERATION_DURATIONS_SECONDS)),
@@ -91,6 +94,7 @@ class SimulatedNode(Server):
 
     @override
     def _make_driver(self, host: DriverHost, _watching: Observer | None) -> Driver:
+        """Return the driver, which saves, sends and sets timers for the protocol code."""
         # Disable the server's own handling of internal errors. In a simulation, an exception either
         # fails the whole run or is the simulator's way to kill this process.
         driver = self._process.make_driver(replace(host, on_exception=lambda: None))
@@ -119,6 +123,7 @@ class SimulatedNode(Server):
 
     def record_peer_message(self, envelope: Envelope) -> None:
         """Record that the sender of *envelope* is alive, as the real network layer would."""
+        # WhereAreYou asks for a server's position in the chain, and IAmAt reports it.
         is_status_message = isinstance(envelope.message, IAmAt | WhereAreYou | Subscribers)
         if is_status_message or envelope.sender not in self.last_heard:
             self._on_peer_status(envelope)

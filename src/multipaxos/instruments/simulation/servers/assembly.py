@@ -120,7 +120,7 @@ class ClusterAssembly(ABC):
         self.founders = self.uids if founders is None else tuple(founders)
         self.seed = seed
         self.settings = settings or Settings()
-        self.machine = machine or Register()
+        self.machine = machine or Register()  # A state machine for one value, and keys.
         self.replica_class = replica_class or compose(strategies or strategy_names(master=False))
         self.driver_class = driver_class
         self.equipment = dict(equipment or {})
@@ -162,19 +162,20 @@ class ClusterAssembly(ABC):
         """All requests that simulated clients have made so far, by request id."""
         self.own_calls: dict[RequestID, ClientCall] = {}
         """
-        The requests that a server or a proxy has created and submitted, by request id.
+        The requests that a server or our Redis proxy has created and submitted, by request id.
 
         Requests that simulated clients create directly are in :attr:`calls`.
         """
         rates = rates or {}
         self.servers = {uid: self._build_server(uid, rates.get(uid, 1.0)) for uid in servers}
         self.addresses = Addresses(self.uids, self.founders, messengers)
+        on_violation = self._record_violation if tolerant else raise_violation
         make_invariants = partial(
             Invariants,
             {uid: server.disk for uid, server in self.servers.items()},
             machine=self.machine,
             sessions_max=self.settings.sessions_max,
-            on_violation=self._record_violation if tolerant else raise_violation,
+            on_violation=on_violation,
             quorums=QuorumTables(self.uids, quorums),
         )
         self.chains = ChainRegistry(self.uids, make_invariants, self._on_chosen)
@@ -211,7 +212,8 @@ class ClusterAssembly(ABC):
     @property
     def charter(self) -> Charter | None:
         """The members and shared settings, as of the newest chosen link of the current chain."""
-        return self.invariants.applied.model.prefixes[-1].charter
+        latest_reference_state = self.invariants.applied.model.prefixes[-1]
+        return latest_reference_state.charter
 
     def watch(self, *observers: object) -> None:
         """
@@ -278,13 +280,13 @@ class ClusterAssembly(ABC):
         This matters because a link may be built before the previous link is chosen. If the time is
         unknown, return infinity.
         """
-        updates = updates_in(link)
-        if not (updates and all(is_script_effects(update.command) for update in updates)):
+        requests = updates_in(link)
+        if not (requests and all(is_script_effects(request.command) for request in requests)):
             return self.tags_first_seen.get(tag_of(link), inf)
         # This link holds the writes of slow Lua scripts, and its timestamp is from when a script
         # began. A script begins only after it is requested, so use the time of the request as the
         # lower bound.
-        calls = (self.own_calls.get(update.request_id) for update in updates)
+        calls = (self.own_calls.get(request.request_id) for request in requests)
         return max(call.called_at if call else inf for call in calls)
 
     def listed_by(self, uid: PeerID) -> tuple[PeerID, ...]:
@@ -334,6 +336,7 @@ def bootstrap_chain(
     cluster: ClusterAssembly, *, records_members: bool = True, version: int | None = None
 ) -> None:
     """Save link 0 on the disks of the initial members, so that they start at link 1."""
+    # Each founder's name and incarnation id ("birth").
     founders = tuple((uid, f"birth-of-{uid}") for uid in cluster.founders)
     founder = throwaway_server(
         cluster.replica_class, cluster.founders, cluster.settings, cluster.machine

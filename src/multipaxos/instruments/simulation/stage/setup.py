@@ -70,6 +70,7 @@ class Setup:
         metadata = {"bug": self.bug, "settings": dict(self.settings)}
         uids = (*self.servers, *self.newcomers)
         faults = self._plan(self.faults or NO_FAULTS)
+        network_model = faults.fault_plan().network
         return SimulatedCluster(
             uids,
             founders=self.servers,
@@ -82,8 +83,9 @@ class Setup:
             founded=self.founded,
             machine=find_machine(self.state) if self.state else None,
             manual=self.manual,
-            weather=faults.fault_plan().network,
+            weather=network_model,
             rates=random_clock_rates(self.seed, uids, faults.clock_error),
+            # These two describe the run in the trace's header.
             engine="scenario",
             about={name: value for name, value in metadata.items() if value},
             tolerant=tolerant or self.bug is not None,
@@ -93,7 +95,8 @@ class Setup:
         """Start the servers of *cluster*, the clients, and the faults."""
         cluster.start()
         if self.clients is not None:
-            plan = replace(self._plan(self.clients), state=self.state or Register.kind)
+            machine_name = self.state or Register.kind
+            plan = replace(self._plan(self.clients), state=machine_name)
             requests_by_client = split_by_client(plan.request_schedule(), plan.clients)
             for number, requests in enumerate(requests_by_client, 1):
                 SimulatedClient(cluster, f"random-{number}", requests).start()

@@ -1,7 +1,8 @@
 """
 Explain trace events about network faults, forwarded requests, and catching up.
 
-Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+Each ``why_*`` function is named after an event. It returns the id of the protocol rule that the web
+UI shows for the event (such as "help", for catching up), and an explanation.
 """
 
 from collections.abc import Sequence
@@ -118,7 +119,7 @@ def why_sync_sent(context: EventContext) -> RuleExplanation:
     """Explain a Sync message, in which a server reports its current link."""
     receiver = format_name(context.fields["receiver"])
     link = context.fields["instance"]
-    if context.fields["message"]["votes_from"] > link:
+    if context.fields["message"]["votes_from"] > link:  # The sender may not vote yet.
         return "rejoined", (
             f"{context.server_name} must sit out the links below "
             f"{context.fields['message']['votes_from']} and tells {receiver} so: an idle server "
@@ -130,7 +131,8 @@ def why_sync_sent(context: EventContext) -> RuleExplanation:
             "compares with its own for the same link: equal links must give equal states."
         )
     cause = context.trigger
-    # The timer "tell" announces a decision, under the distinguished learner's rule ("brevity").
+    # The timer "tell" announces a decision. Under the rule "brevity", only one server counts the
+    # acceptances (the distinguished learner).
     if cause is not None and cause.kind == "timer fired" and cause.fields["timer"] == "tell":
         return "brevity", (
             f"{context.server_name} tells {receiver} that it is at link {link}, and under which "

@@ -94,10 +94,11 @@ def _check_count(before: HistoryPoint, step: Transition, after: HistoryPoint) ->
 
 def _size(point: HistoryPoint, key: str, database: int) -> int:
     """Return how many elements the collection at *key* has; 0 if the key holds no collection."""
-    key_type = point.execute(append_database(("TYPE", key), database))[1]
+    _, key_type, _ = point.execute(append_database(("TYPE", key), database))
     if key_type not in _SIZE_READS:
         return 0
-    return cast("int", point.execute(append_database((_SIZE_READS[key_type], key), database))[1])
+    _, size, _ = point.execute(append_database((_SIZE_READS[key_type], key), database))
+    return cast("int", size)
 
 
 def _value_and_expiry(point: HistoryPoint, stored_key: str) -> object:
@@ -130,8 +131,9 @@ def _check_key(step: Transition, after: HistoryPoint, stored_key: str, rng: Rand
         and "MKSTREAM" not in step.command
     ):
         raise violation("counts as a write of its stream, although WATCH must ignore it")
+    supported_commands = after.machine.forms
     for arguments, predicted in _PREDICTIONS[key_type](read, rng):
-        if arguments[0] not in after.machine.forms:
+        if arguments[0] not in supported_commands:
             continue  # This version of the state machine lacks the command.
         actual = read(*arguments)
         if actual != predicted:
