@@ -26,7 +26,7 @@ STANDARD_INPUT = Path("-")
 DECOMPRESSED_CHARACTERS_MAX = 128 * 2**20
 """
 The most characters that a compressed file may hold, so that a small file cannot fill the memory.
-Checking a trace of that length takes about 1 GB.
+Checking a server's event trace of that length takes about 1 GB.
 """
 
 T = TypeVar("T")

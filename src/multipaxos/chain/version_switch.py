@@ -33,6 +33,7 @@ def check_version_switch(
     )
     if change_index:
         return updates[:change_index]
+    # Only the resulting version matters here, so the link number is a dummy 0.
     charter, _ = apply_charter_command(before.charter, 0, updates[0].command)
     old_version = version_of_machine(before.charter)
     new_version = version_of_machine(charter)
@@ -46,6 +47,7 @@ def check_version_switch(
 
 def _try_conversion(machine: StateMachine, old_version: int, state: State) -> None:
     converted = machine.upgraded_from(old_version, state)
+    # A keyed machine is a key-value store.
     if machine.is_keyed and isinstance(state, Map) and not isinstance(converted, Map):
         raise TypeError("the state of a keyed machine must be a Map")
     if converted is None and state is not None:

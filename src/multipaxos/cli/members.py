@@ -40,7 +40,7 @@ HINTS = {
         "recover'."
     ),
 }
-"""Advice by reason of refusal."""
+"""Advice by reason of refusal. ``multipaxos recover`` forces a new cluster after quorum loss."""
 
 
 force_option = click.option(
@@ -99,9 +99,11 @@ def members(
         refuse_options(("peer", "client"), why)
     match change, uids:
         case None, ():
+            # Value is the class of a connected client.
             member_list = run_admin_request(targets, Value.members, is_read=True)
             table = "\n".join(format_members(member_list))
             member_dicts = [asdict(member) for member in member_list]
+            # `done` is for the error message if printing fails. Other keywords are for --json.
             print_result(targets, table, done="The members were read", members=member_dicts)
         case "add", (uid,):
             addresses = _addresses(targets, uid, peer, client)
@@ -166,13 +168,15 @@ def _addresses(
             f'"{printable(uid)}" is not a valid server name: use 1 to 16 letters, digits, "_" or '
             '"-".'
         )
-    # An address in --via may belong to a cluster other than that of the built-in configuration.
+    # --via names the servers to contact. A bare address there has no expected identity, and may
+    # belong to a cluster other than that of the default configuration.
     if uid in targets.config.servers and (targets.config.path or targets.identities):
         listed = targets.config.server(uid)
         peer = peer or listed.peer
         client = client or listed.client
     if peer is None or client is None:
-        if targets.config.cluster == JOIN_CLUSTER_NAME:  # Started through multipaxos.join().
+        # Applications that embed a server with multipaxos.join() list the voters themselves.
+        if targets.config.cluster == JOIN_CLUSTER_NAME:
             raise BadInputError(
                 f"{uid} is not on this replica's list, whose servers are "
                 f"{', '.join(targets.config.servers)}: deploy a list with the new voter first."

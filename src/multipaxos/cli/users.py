@@ -1,7 +1,7 @@
 """``multipaxos users``: show or edit the users file, which holds passwords and permissions."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
@@ -24,6 +24,7 @@ from multipaxos.system.clock import wall_milliseconds
 
 T = TypeVar("T")
 
+# The options that grant rights. "admin" covers the replicated settings, called "rules" in the help.
 GRANTS = ("read", "write", "databases", "admin", "certificates")
 OPTIONS_BY_ACTION = {
     "list": (),
@@ -106,11 +107,12 @@ def users(
     if name is None:
         click.echo("\n".join(_format_users(users_file.read_users(path, "FILE"))))
         return
+    database_numbers: Iterable[int] = DATABASES if "*" in databases else map(int, databases)
     requested = User(
         certificates=tuple(map(_require_printable, certificates)),
         read=tuple(users_file.parse_prefix(_require_printable(item), "--read") for item in read),
         write=tuple(users_file.parse_prefix(_require_printable(item), "--write") for item in write),
-        databases=tuple(DATABASES if "*" in databases else map(int, databases)),
+        databases=tuple(database_numbers),
         admin=admin,
     )
     if action in ("grant", "revoke") and requested == User(databases=()):
@@ -165,7 +167,8 @@ def _save(path: Path, text: str, *, before: str) -> None:
     text = with_new_stamp(text, old_text=before, now_milliseconds=wall_milliseconds())
     write_secret(path.resolve(), text, replaces=bool(before))
     digest = users_file.users_digest(users_file.parse_users(text))
-    click.echo(f"{path} has the digest {digest} now. {distribution_advice(path)}.", err=True)
+    how_to_copy_to_hosts = distribution_advice(path)
+    click.echo(f"{path} has the digest {digest} now. {how_to_copy_to_hosts}.", err=True)
 
 
 def _apply_action(user: User, action: str, requested: User) -> User:
@@ -174,13 +177,16 @@ def _apply_action(user: User, action: str, requested: User) -> User:
         return replace(user, passwords=user.passwords[-1:])
     is_revoked = action == "revoke"
     combine = _revoke if is_revoked else _grant
+    is_admin = user.admin
+    if requested.admin:
+        is_admin = not is_revoked
     return replace(
         user,
         certificates=combine(user.certificates, requested.certificates),
         read=combine(user.read, requested.read),
         write=combine(user.write, requested.write),
         databases=tuple(sorted(combine(user.databases, requested.databases))),
-        admin=not is_revoked if requested.admin else user.admin,
+        admin=is_admin,
     )
 
 
@@ -220,11 +226,12 @@ def _format_users(existing_users: Users) -> list[str]:
 def _user_cells(user: User) -> tuple[object, ...]:
     has_all_databases = user.databases == tuple(DATABASES)
     databases = "*" if has_all_databases else " ".join(map(str, user.databases))
+    admin = "yes" if user.admin else "no"
     return (
         len(user.passwords),
         " ".join(user.certificates) or "-",
         " ".join(f"{prefix}*" for prefix in user.read) or "-",
         " ".join(f"{prefix}*" for prefix in user.write) or "-",
-        "yes" if user.admin else "no",
+        admin,
         databases or "-",
     )

@@ -109,7 +109,7 @@ class Client:
 
     def propose(self, value: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
         """
-        Set the cluster's one unnamed value (SET without a key), and wait for the outcome.
+        Send ``SET value`` to a cluster that replicates a single value, and wait for the outcome.
 
         Raises NotReachableError if nothing was sent.
         """
@@ -117,7 +117,7 @@ class Client:
 
     def get(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
         """
-        Read the cluster's one unnamed value (GET without a key).
+        Send ``GET`` without a key, to a cluster that replicates a single value.
 
         On success the outcome is a :class:`Chosen`, which holds the value and the number of the log
         entry at which it was read.
@@ -191,7 +191,7 @@ class Client:
         *timeout_seconds* applies to each chunk. Raises RefusedError if the server cannot make a
         backup now.
         """
-        options = ["STALE"] * stale
+        options = ["STALE"] if stale else []
         self._poll_for_reply(encode_resp("MULTIPAXOS", "BACKUP", *options), timeout_seconds)
         next_chunk_request = encode_resp("MULTIPAXOS", "BACKUP", "NEXT")
         while (chunk := self._poll_for_reply(next_chunk_request, timeout_seconds)) != b"":
@@ -209,6 +209,7 @@ class Client:
         Raises UnknownOutcomeError if the request was sent, but not answered.
         """
         request = ("MULTIPAXOS", "RECOVER", chain)
+        # CODES asks for a machine-readable code in a refusal.
         reply = self._round_trip(encode_resp(*request, "CODES"), timeout_seconds, is_query=False)
         if classify_error(reply) is ErrorKind.ARGUMENT_COUNT:  # A server up to release 0.8.
             reply = self._round_trip(encode_resp(*request), timeout_seconds, is_query=False)
@@ -262,6 +263,7 @@ class Client:
         outcome = await self._session.propose(request, deadline=deadline)
         if isinstance(outcome, Chosen) or outcome.code is not Code.NOT_PROPOSED:
             return outcome
+        # The request was too old to deduplicate, and was not proposed. Send it as a new request.
         request = await self._session.make_replacement_request(
             command_or_request, deadline=deadline
         )

@@ -46,6 +46,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     Elsewhere each operation is a request, and raises the store's errors. A value that is read is a
     copy, so assign it again after changing it. ``d[key] += 1`` is two steps.
 
+    In the examples, ``dictionary`` is a store: a client that is connected to a key-value cluster.
+
     >>> settings = ReplicatedDict(dictionary, "settings/")
     >>> settings["database"] = {"host": "alpha", "port": 5432}
     >>> settings["database"]["port"]
@@ -217,8 +219,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         if self._needs_atomic_function():
             default_objects, _ = reachable_objects(default)
             if any(object_id in ORIGIN_REGISTRY.entries for object_id in default_objects):
-                # The default was read from JSON with fields that its class does not declare. Only
-                # an atomic function preserves those fields.
+                # The registry lists objects that were read from JSON with fields that their class
+                # does not declare. Only an atomic function preserves those fields.
                 value: V = self.store.atomic(self.setdefault)(key, default)
                 return value
         json_value = self._codec.encode(self._writable_full_key(key), default)

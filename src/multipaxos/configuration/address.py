@@ -37,7 +37,7 @@ class Address:
 
 
 def parse_address(text: str, key: str, *, allows_wildcard: bool = False) -> Address:
-    """Parse the address in *text*, or raise a ConfigError that names *key*."""
+    """Parse the address in *text*, or raise a ConfigError that names the configuration *key*."""
     match = re.fullmatch(r"(?:\[(?P<ipv6>[^\[\]]+)\]|(?P<host>[^:\[\]]+)):(?P<port>[0-9]+)", text)
     if match is None:
         raise ConfigError(f'{key} must be "host:port", or "[IPv6 address]:port", not {text!r}')
@@ -76,7 +76,7 @@ def _parse_host(host: str, key: str, *, is_bracketed: bool) -> str:
 
 
 def address_or_none(text: str) -> Address | None:
-    """Parse an address from a link; return None if it is empty or invalid."""
+    """Parse a member's address from the replicated log; return None if it is empty or invalid."""
     try:
         return parse_address(text, "an address in the chain") if text else None
     except ConfigError:

@@ -1,8 +1,8 @@
 """
 Decides whether a server's local users file is newer than the version shared through the chain.
 
-The command ``multipaxos users`` writes a version stamp into the file. It is a comment, because
-earlier releases refuse an unknown key:
+The file holds accounts and permissions. The command ``multipaxos users`` writes a version stamp
+into it. The stamp is a comment, because earlier releases refuse an unknown key:
 
     # edition 1798630000123 3fa9c1d2 replaces 77e01b4c
 
@@ -18,6 +18,7 @@ from functools import lru_cache
 from multipaxos.configuration.users import User, format_users_file, parse_users, users_digest
 from multipaxos.machines.charter import UsersFile
 
+# How many digests of replaced versions are remembered.
 REPLACED_IN_STAMP_MAX = 8
 REPLACED_IN_CHAIN_MAX = 1000
 
@@ -93,10 +94,11 @@ def edition_of(text: str, modified_at: int = 0) -> Edition:
     replaced = earlier.split()
     if stamped_digest and not is_stamped:
         replaced.append(stamped_digest)
+    changed_at = int(number) if is_stamped else modified_at
     file = UsersFile(
         digest=digest,
         number=int(number),
-        changed_at=int(number) if is_stamped else modified_at,
+        changed_at=changed_at,
         replaced=tuple(old_digest for old_digest in replaced if old_digest != digest),
         text=format_users_file(users),
     )

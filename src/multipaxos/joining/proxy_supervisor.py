@@ -1,4 +1,8 @@
-"""Keeps the local Redis proxy running, once this application process has called ``redis_url``."""
+"""
+Keeps our Redis proxy running, which forwards this host's Redis clients to the cluster.
+
+An application that has joined the cluster starts the proxy by asking for its URL, ``redis_url``.
+"""
 
 import logging
 import time
@@ -21,9 +25,10 @@ RESTART_DELAY_SECONDS = 3.0
 
 class ProxySupervisor:
     """
-    Starts and restarts the proxy for *directory*. The server's supervisor thread polls this object.
+    Starts and restarts the proxy for the local server's data *directory*.
 
-    File locks show whether the proxy is running, and whether any process still needs it.
+    The thread that supervises that server polls this object. Byte-range file locks show whether
+    the proxy is running (``has_server``), and whether any process still needs it.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -64,7 +69,7 @@ class ProxySupervisor:
             return
         try:
             self._locks.open()
-            self._locks.mark_in_use(settings.fingerprint)
+            self._locks.mark_in_use(settings.fingerprint)  # A hash of the settings.
             is_missing = not (self._has_child() or self._locks.has_server())
             if is_missing and boot_seconds() >= self._next_launch_at:
                 self._next_launch_at = boot_seconds() + RESTART_DELAY_SECONDS

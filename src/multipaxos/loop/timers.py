@@ -1,4 +1,4 @@
-"""Timers on the reactor that count the time since the machine booted, not the time of day."""
+"""Timers on Twisted's reactor that count the time since the machine booted, not the time of day."""
 
 from collections.abc import Callable, Hashable
 from math import inf

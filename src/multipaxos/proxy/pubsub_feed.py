@@ -1,5 +1,5 @@
 """
-Fetches the published messages for a proxy's subscribers, from whichever server is in use.
+Fetches Pub/Sub messages for the clients of our Redis proxy, from whichever server is in use.
 
 Messages are ordered by the chain, which is the same at all servers. Each answer from a server names
 the last link that it covers, and the proxy's next call asks for all messages after that link.
@@ -36,6 +36,7 @@ still need.
 """
 
 _MACHINE = PipelinedMachine(Dictionary())
+"""A key-value state machine, used only to find the PUBLISH commands in the fetched requests."""
 _NO_CHANGE = Subscribe(kind=SubscriptionKind.CHANNEL, names=(), is_unsubscribe=False)
 
 
@@ -152,6 +153,7 @@ class PubSubFeed:
         self._changes_in_flight = self._changes_in_flight + self._queued_changes
         self._queued_changes = []
         if self._changes_in_flight or self._channels:
+            # Listen is a long poll, unless subscription changes are waiting for its answer.
             build_message = partial(
                 Listen, after=self.fetched_link, waits=not self._changes_in_flight
             )
@@ -160,7 +162,7 @@ class PubSubFeed:
             self.fetched_link = None
 
     def _on_outcome(self, outcome: Outcome) -> None:
-        if isinstance(outcome, Chosen):
+        if isinstance(outcome, Chosen):  # The call has succeeded.
             messages: Any = outcome.result
             self.fetched_link = outcome.link
             self._servers_missing_messages.clear()
@@ -177,6 +179,7 @@ class PubSubFeed:
             self._refuse(outcome, lambda _: True)
         elif outcome == MESSAGES_DISCARDED or isinstance(outcome, Unknown):
             self._disconnect_subscribers(outcome.reason)
+        # The server may have refused because of its limit on patterns, so try without the new ones.
         elif not self._refuse(
             outcome, lambda action: action.kind is PATTERN and not action.is_unsubscribe
         ):

@@ -101,7 +101,7 @@ class QueueBounds(NamedTuple):
 class BaseQueue(KeyedRecipe):
     """Keeps items in order until a worker says that they are done."""
 
-    shares_leases = True
+    shares_leases = True  # Queues with equal options renew their leases in one request.
 
     async def _read_bounds(self, call: RecipeCall) -> QueueBounds:
         keys = (f"{self.key}/{name}" for name in ("first", "last", "token"))
@@ -121,6 +121,11 @@ class BaseQueue(KeyedRecipe):
         await call.transact(bound_values | dict.fromkeys(items), ("DEL", *bound_values))
 
     async def _attempt(self, call: RecipeCall, queue_entry: HeldLease | None) -> Item | Blocked:
+        """
+        Try to claim an item. *queue_entry* is this worker's entry in the wait queue, if any.
+
+        Blocked lists the values that must change before a retry. Without any, retry at once.
+        """
         bounds = await self._read_bounds(call)
         workers = await self._scan_claims(bounds.numbers, call)
         unclaimed = [number for number, worker in workers.items() if worker is None]
@@ -201,6 +206,7 @@ class BaseQueue(KeyedRecipe):
         key = self._worker_key(number)
         item_key = self._item_key(number)
         leases = self.leases
+        # A session, as in ZooKeeper, keeps all of its leases alive itself.
         lease = leases.new_lease(key, auto_renews=self.session is None, on_lost=self.on_lost)
         take = partial(leases.acquire, lease, {key: None}, ("GET", item_key), call=call)
         token_commands = [("INCR", f"{self.key}/token")] if bounds.is_legacy else []
@@ -209,7 +215,8 @@ class BaseQueue(KeyedRecipe):
         except MultipaxosError as error:
             if not is_refusal(error):
                 raise
-            # The store is full, and only finishing items frees space. CLAIM works even then.
+            # The store is full, and only finishing items frees space. Our command CLAIM works even
+            # then: it sets the worker's key if that is missing and the item exists.
             try:
                 reply = await take(set_command=("CLAIM", key, item_key, lease.value, leases.ttl_ms))
             except MultipaxosError as claim_error:
@@ -230,7 +237,8 @@ class BaseQueue(KeyedRecipe):
     async def _advance_head(
         self, finished: range, first: str | None, item: Item, call: RecipeCall
     ) -> None:
-        # The claim on a later item proves that these numbers are in use, even after a restore.
+        # The claim on a later item proves that these numbers are in use, even if the cluster was
+        # restored from a backup.
         watched = {f"{self.key}/first": first, item.hold.key: item.hold.value}
         watched |= dict.fromkeys(map(self._item_key, finished))
         set_head = ("SET", f"{self.key}/first", str(finished.stop))

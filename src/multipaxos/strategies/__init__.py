@@ -1,1 +1,1 @@
-"""Strategies: mixins over the passive replicated value, one concern and one file each."""
+"""Strategies: mixins that each add one feature, such as leader election, to a Paxos replica."""

@@ -17,7 +17,7 @@ class Thrifty(BaseReplicatedValue):
     Kaminsky, "There Is More Consensus in Egalitarian Parliaments", 2013)
     """
 
-    strategy = Strategy("thrifty", is_usual=False)
+    strategy = Strategy("thrifty", is_usual=False)  # Disabled by default.
 
     @override
     def send_accept(self, accept: Accept) -> None:

@@ -11,7 +11,7 @@ Reading order:
 1. Storage: ``stored_format`` defines the keys, ``stored_log`` reads them, and ``term`` writes them.
 2. The roles: ``primary``, which begins with the safety argument, ``standby`` and ``snapshots``.
 3. Problems in the cluster: ``quota_guard`` handles a lack of space, ``head_monitor`` detects a
-   restore, and ``deletion_recovery`` and ``saved_files`` handle deleted keys.
+   restore from a backup, and ``deletion_recovery`` and ``saved_files`` handle deleted keys.
 4. Valkey: ``config_file``, ``settings`` and ``access`` configure it, ``child_process`` runs it,
    ``control`` sends it commands, and ``replication`` speaks its replication protocol.
 5. Clients: ``client_port`` connects them to the primary, ``request_filter`` refuses a few commands,

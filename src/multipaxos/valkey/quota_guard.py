@@ -9,9 +9,9 @@ early, in two steps.
    script continue once it has deleted something, so if the data keeps growing, scripts may only
    read.
 2. If other clients have used up the reserve too, each write shrinks the ballast key, which exists
-   only to set space aside. Before the ballast is gone, Valkey refuses *all writes*. Its stream then
-   has only Pub/Sub messages and removals of expired keys, which the next primary would remove too.
-   The log pauses, so that a read needs no space.
+   only to set space aside. Before the ballast is gone, Valkey refuses *all writes*. Its replication
+   stream then has only Pub/Sub messages and removals of expired keys, which the next primary would
+   remove too. The log pauses, so that a read needs no space.
 """
 
 import asyncio
@@ -60,7 +60,8 @@ class QuotaGuard:
         """How much more may be stored; negative if there is too much."""
         if self._term.stored_log.is_at_quota or self.is_oversized or self._is_exhausted:
             return -1
-        return self.space.budget_left(self._term.head)
+        log_metadata = self._term.head
+        return self.space.budget_left(log_metadata)
 
     @property
     def refusal(self) -> str | None:
@@ -76,7 +77,8 @@ class QuotaGuard:
 
     @property
     def _is_exhausted(self) -> bool:
-        # A second overflow came although growth was refused, as when very many keys expire.
+        # An overflow is a term that ended for lack of space. A second overflow means that refusing
+        # growth was not enough, as when very many keys expire.
         stored_log = self._term.stored_log
         return stored_log.ballast_bytes < BALLAST_BYTES // 2 or stored_log.overflows > 1
 
@@ -125,11 +127,11 @@ class QuotaGuard:
     async def _limit_writes(self) -> None:
         old_refusal = self.refusal
         is_exhausted = self._is_exhausted
-        head = self._term.head
-        stored_cost = head.snapshot_cost + head.log_cost
-        self.scripts_are_read_only = stored_cost > QUOTA_FRACTION_MAX * self.space.limit_bytes
+        log_metadata = self._term.head
+        stored_bytes = log_metadata.snapshot_cost + log_metadata.log_cost
+        self.scripts_are_read_only = stored_bytes > QUOTA_FRACTION_MAX * self.space.limit_bytes
         is_full = self.free_bytes < 0
-        # Allow writes before `is_full` is cleared: the port needs it to explain a refusal.
+        # Allow writes before clearing `is_full`, which is needed to explain a refusal to a client.
         if self.pause_offset is not None and not is_exhausted:
             self.pause_offset = None
             await self._valkey.configure(ALL_WRITES)

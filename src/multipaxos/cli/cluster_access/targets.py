@@ -76,7 +76,7 @@ class Targets:
     is_explicit: bool = False
     """True if the user has chosen the servers, instead of leaving that to the configuration."""
     is_in_config: bool = True
-    """False if the user gave only addresses that the configuration lacks, as in a test restore."""
+    """False if the user gave only addresses that the configuration lacks, as of a test cluster."""
 
     @classmethod
     def from_config(
@@ -119,7 +119,7 @@ class Targets:
         }
 
     def chain_record(self) -> ChainRecord:
-        """Read this machine's record of the chains that recoveries and restores have started."""
+        """Read this host's record of chains that began with a disaster recovery or a backup."""
         endpoints = [server.endpoint for server in self.servers.values()]
         listed = [server.client.endpoint for server in self.config.servers.values()]
         return ChainRecord(self.config.path, endpoints, configured_endpoints=listed)
@@ -147,7 +147,7 @@ class Targets:
         return {}
 
     def connect(self) -> Value:
-        """Connect to the replicated store."""
+        """Return a connected client of the replicated store, which retries failed requests."""
         pool = build_pool(
             [format_endpoint(server.endpoint) for server in self.servers.values()],
             lambda _: BlockingBackend(socket_opener(self.config)),
@@ -229,6 +229,8 @@ def read_targets(
     config_path: Path | None, via: str | None, timeout_seconds: float, *, as_json: bool = False
 ) -> Targets:
     """Return the targets for these options and the current command's login options."""
+    # The servers may also come from the configuration of Patroni (PostgreSQL's failover manager),
+    # or from the environment variables of multipaxos.join(), such as MULTIPAXOS_PEERS.
     config = client_config(config_path, allows_host_list=True, allows_join_variables=via is None)
     if via is None and config.patroni is not None:
         via = config.patroni.hosts

@@ -15,7 +15,7 @@ from multipaxos.cli.framework.entry_point import (
     report_write_errors,
 )
 from multipaxos.system.files import atomic_file
-from multipaxos.system.native import native
+from multipaxos.system.native import native  # The POSIX or the Windows implementation.
 
 
 @contextmanager

@@ -49,8 +49,8 @@ def build_pool(  # noqa: PLR0913 - it takes the arguments of connect
 
     *identities* gives the cluster name and server id that are expected at each endpoint.
 
-    *record* remembers in a file whether the cluster was recovered or restored. By default, the file
-    is chosen by the configuration's path or by the addresses.
+    *record* remembers in a file whether the cluster was re-formed after quorum loss, or restored
+    from a backup. By default, the file is chosen by the configuration's path or by the addresses.
 
     *has_custom_connect* is true if the caller has supplied its own function to open connections.
 
@@ -81,7 +81,8 @@ def build_pool(  # noqa: PLR0913 - it takes the arguments of connect
         if config.tls is not None:
             ca_file = ca_file or config.tls.ca_file
             if certificate_file is None and key_file is None:
-                # In a file that is only for clients, an unreadable certificate is an error.
+                # A server's configuration may name an optional certificate that clients cannot
+                # read, which is skipped. In a file that is only for clients, that is an error.
                 is_for_servers = config.cluster_key_file or config.users_file
                 client_tls = config.tls.for_local_client() if is_for_servers else config.tls
                 certificate_file = client_tls.certificate_file
@@ -90,13 +91,18 @@ def build_pool(  # noqa: PLR0913 - it takes the arguments of connect
     tls = _tls_context(files, uses_tls=uses_tls, has_custom_connect=has_custom_connect)
     config_path = None if config is None else config.path
     record = record or ChainRecord(config_path, endpoints)
+    if password is None:
+        password = default_password
+    if database is None:
+        database = 0
+    master_candidates = endpoints if routes_to_master else ()
     return SessionPool(
         name=check_name(name),
         servers=Servers(endpoints, identities, record, uses_dns=not has_custom_connect),
-        password=default_password if password is None else password,
+        password=password,
         user=user,
-        database=check_database(0 if database is None else database),
-        route=MasterRoute(endpoints if routes_to_master else ()),
+        database=check_database(database),
+        route=MasterRoute(master_candidates),
         make_backend=lambda: make_backend(tls),
     )
 

@@ -154,6 +154,7 @@ class CommandConfig:
             # Injected arguments, such as the time, must be added by the server.
             if declaration.fast_path_length and not declaration.syntax.injected:
                 ends_with_value = declaration.syntax.required[-1] in VALUE_ARGUMENTS
+                # Newer versions of the state machine limit a request's estimated running time.
                 has_value = ends_with_value and has_cost_limit(self.machine)
                 simple_forms[name] = (declaration.fast_path_length, has_value)
         declarations = built_in_declarations(self.machine)
@@ -163,7 +164,8 @@ class CommandConfig:
         blocking = frozenset(declarations.keys() & BLOCKING_COMMANDS)
         object.__setattr__(self, "blocking_commands", blocking)
         fast_path_table = {}
-        all_names = self.machine.forms.keys()
+        command_signatures = self.machine.forms
+        all_names = command_signatures.keys()
         for name in all_names - randomized - blocking - self.forbidden_commands.keys():
             arity, has_value = simple_forms.get(name, (0, False))
             for spelling in (name, name.lower()):
@@ -273,7 +275,7 @@ class ReadStale:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StreamChanges:
     """
-    Dedicate the connection to a stream of the changes in *database*, for MULTIPAXOS WATCH.
+    Dedicate the connection to the changes in *database*, for our etcd-style MULTIPAXOS WATCH.
 
     The stream covers *key*, or if that is None, all keys that begin with *prefix*.
     """
@@ -288,13 +290,13 @@ class StreamChanges:
     database: int = 0
     uses_register_machine: bool = False
     """
-    Whether the cluster runs the "register" state machine, whose commands may omit the key. Such
+    Whether the state machine is the "register", whose ``SET value`` and ``GET`` need no key. Such
     commands use the empty string as their key, and the stream reports that key as null.
     """
     hides_keyless_changes: bool = False
     """
-    Whether the stream leaves out changes that are not tied to one key. It does so for a user who is
-    allowed to read only some keys.
+    Whether the stream leaves out the changes of a state machine that holds one value, not keys.
+    It does so for a user who may read only some keys.
     """
     accepts_base64: bool = False
     """Whether the client can read binary values in base64."""
@@ -323,7 +325,7 @@ class Subscribe:
 
 
 class ServeProxyMessages(NamedTuple):
-    """Serve a list of messages from a proxy, which is encoded in MessagePack."""
+    """Serve a list of messages, encoded in MessagePack, from our client-side Redis proxy."""
 
     encoded_messages: bytes
 

@@ -38,8 +38,15 @@ _VALKEY_ONLY_BY_REASON = {
 """The commands that are available only with ``multipaxos valkey``, which runs a real Valkey."""
 VALKEY_ADVICE = "multipaxos valkey has all of Redis: see docs/valkey.md"
 
+
+def _format_reason(why: str) -> str:
+    if why in _VALKEY_ONLY_BY_REASON:
+        return f"({why}; {VALKEY_ADVICE})"
+    return f"({why})"
+
+
 _REASONS = {
-    name: f"({why}; {VALKEY_ADVICE})" if why in _VALKEY_ONLY_BY_REASON else f"({why})"
+    name: _format_reason(why)
     for why, names in (_COMMANDS_BY_REASON | _VALKEY_ONLY_BY_REASON).items()
     for name in names.split()
 }

@@ -111,7 +111,7 @@ def _object_sizes(result: Result, items_max: int = SAMPLED_ITEMS_MAX) -> dict[in
     if not isinstance(result, tuple):
         return {id(result): len(result)} if isinstance(result, str) else {}
     step = len(result) // items_max + 1
-    list_bytes = ITEM_BYTES * len(result)
+    list_bytes = ITEM_BYTES * len(result)  # The fixed overhead of the items.
     sample = result[::step]
     nested_count = [*map(type, sample)].count(tuple)
     nested_items_max = max(NESTED_ITEMS_MIN, items_max // (nested_count or 1))

@@ -76,7 +76,7 @@ class BlockedClient:
     wake_proxy: Callable[[OnOutcome], None] | None = None
     """
     A function that tells the client's proxy to try a pop. It is set only if the client is connected
-    through a proxy, because a proxy submits its clients' pops itself.
+    through our Redis proxy, which submits its clients' pops itself.
 
     Its argument is a callback, which is called if the pop finds nothing.
     """
@@ -152,7 +152,7 @@ class PopSubmitter:
         self._ids.release(pop.request_id)
         if pop.on_outcome is not None:
             pop.on_outcome(outcome)
-        elif isinstance(outcome, Chosen):
+        elif isinstance(outcome, Chosen):  # The cluster has executed the pop or the no-op.
             try:
                 undo = push_back_command(pop.command, outcome.result)
             except Exception as error:  # noqa: BLE001 - a bug must not stop the process
@@ -175,4 +175,4 @@ class PopSubmitter:
                 text = f"may have lost what it popped for a disconnected client: {result.text}"
                 self._log.warning_event("pop", text)
 
-        self._propose(Pop(request_id, undo, self._current_link(), None), on_answer)
+        self._propose(Pop(request_id, undo, self._current_link(), on_outcome=None), on_answer)

@@ -1,5 +1,7 @@
 """
-Injects the faults of one run of ``multipaxos attack``, which tests a user's server.
+Injects the faults of one run of ``multipaxos attack``, which tests a user's Paxos server.
+
+As in Maelstrom, nodes print their messages. They report saves and decisions to the test harness.
 
 A bug in Paxos shows when rounds overlap and each reaches only some of the servers. Independently
 chosen faults mostly mask each other, so each run uses one coherent mix of faults. Faults that react
@@ -267,6 +269,7 @@ class Nemesis:
         is_after_timer = bool(steps) and steps[-1].action is Action.TIMER
         count = len(latest) if is_after_timer else min(1, len(latest))
         for packet in self._random.sample(latest, count):
+            # Bypass the network's random delay.
             self.scheduler.network.carry(packet, delay_seconds=0.0)
 
     def _deliver_late_messages(self) -> None:
@@ -296,7 +299,7 @@ class Nemesis:
     def _set_partition(self, cause: object, pairs: tuple[SenderReceiver, ...]) -> None:
         self._partitions[cause] = pairs
         blocked = {pair: None for pairs in self._partitions.values() for pair in pairs}
-        paths = self.scheduler.network.wires
+        paths = self.scheduler.network.wires  # The one-way network paths between the nodes.
         if blocked != paths.blocked:
             description = describe_partition(list(blocked), self._names)
             self._cluster.record_fault(Event("wires", self.scheduler.time.now, text=description))

@@ -1,11 +1,16 @@
 """
 Reads that are wrong on purpose: they return stale values.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it ("focus": fault
-profile; "founded": already bootstrapped). *bounds* limits the explorer, our model checker
-("firings": timer expirations). *shortest* gives, per invariant, the shortest counterexample's steps
-and the states searched. Class docstrings are shown to users; "Met" says where the mistake occurs in
-practice.
+Each decorator registers a bug:
+
+- *plan* holds simulator arguments that expose it. "faults" is the fault level, of which "cruel" is
+  the highest, "focus" a fault profile, and "rate" the request rate. "founded" skips bootstrapping.
+- *bounds* limits the model checker. "firings" counts timer expirations, and "slow" the servers that
+  apply links in the background. With "elected", there is a master from the start.
+- *unexplored* lists protocol features that the model checker disables, as they would hide the bug.
+- *shortest* gives, per invariant, the shortest counterexample's steps and the states searched.
+
+Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
 """
 
 from typing_extensions import override
@@ -44,14 +49,14 @@ class ReadsWithoutSecondLook(BaseReplicatedValue):
 
     @override
     def read_locally(self, read: LocalRead) -> None:
-        """Answer *read* at once; super() would have the driver check the clock first."""
+        """Answer *read* at once; super() would have the lease checked against the clock first."""
         self.release_read(read)
 
 
 @bug(
     "read-past-a-link",
     master=True,
-    # With a distinguished learner, the proposer is nearly always the first to learn a decision.
+    # With "brevity" (a distinguished learner), the proposer nearly always learns a decision first.
     plan={"faults": "rough", "rate": 30.0, "without": ("brevity",)},
     bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1},
     unexplored=SPEED_STRATEGIES,

@@ -27,6 +27,7 @@ class Progress(msgspec.Struct):
     found: int
     """How many of those runs have found a failure."""
     search: dict[str, Any]
+    """The rare states that the runs have reached, which guide the choice of further runs."""
 
 
 class CampaignFolder:
@@ -36,7 +37,14 @@ class CampaignFolder:
         """Load the campaign in *folder*, if there is one."""
         self.folder = folder
         path = folder / PROGRESS_FILE
-        self.progress = Progress(installed_version(), None, "", 0, 0, GuidedSearch().to_json())
+        self.progress = Progress(
+            version=installed_version(),
+            seed=None,
+            options="",
+            done=0,
+            found=0,
+            search=GuidedSearch().to_json(),
+        )
         try:
             folder.mkdir(parents=True, exist_ok=True)
             if path.exists():

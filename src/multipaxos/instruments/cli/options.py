@@ -1,4 +1,4 @@
-"""Options and checks shared by the testing and teaching commands, such as simulate and lab."""
+"""Options and checks shared by the testing and teaching commands, such as the simulator."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -14,7 +14,7 @@ SIGNATURE_BYTES_MAX = 200
 """How much of an existing file is searched for the signature that marks it as our output."""
 DEFAULT_LAB_PORT = 7800
 LAB_SERVER_OPTIONS = ("port", "no_browser")
-"""The options that apply only if the web UI (the lab) is served."""
+"""The options that apply only if the lab, the simulator's browser UI, is served."""
 
 port_option = partial(number_option, "--port", within=(0, 65535))
 bug_option = option("--bug", metavar="NAME", help="Switch on a bug; multipaxos bugs lists them.")
@@ -24,13 +24,13 @@ traces_argument = partial(
 
 
 def require_bug(name: str) -> Bug:
-    """Return the bug *name*, or raise BadInputError."""
+    """Return the deliberately injected bug *name*, or raise BadInputError."""
     with as_bad_input(UnknownBugError):
         return find_bug(name)
 
 
 def reject_duplicate_traces(paths: Sequence[Path]) -> None:
-    """Refuse *paths* that name one trace twice."""
+    """Refuse *paths* that name one trace (a server's event log) twice."""
     if len({path.resolve() for path in paths}) < len(paths):
         raise BadInputError("A trace is given twice: give one file per server.")
 

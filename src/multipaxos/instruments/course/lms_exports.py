@@ -4,6 +4,9 @@ Assigns the files in a learning platform's export to students, and refuses ambig
 The patterns follow Moodle's ``mod/assign/classes/downloader.php`` and Canvas'
 ``lib/content_zipper.rb``. Blackboard and Gradescope are closed source, so their patterns are
 derived from their exports. In the ``plain`` layout, each top-level file or folder is one student.
+
+Each student submits a Paxos server, whose main file has a name such as ``server.py``. Errors may
+suggest the option ``--one``, which treats the whole export as a single student's submission.
 """
 
 import re
@@ -92,7 +95,8 @@ def read_export(path: Path, layout: str | None = None, *, has_command: bool = Fa
     names: dict[str, str] = {}
     if index and layout in (None, "gradescope"):
         names = _gradescope_submitters(index)
-    patterns = _compile_patterns("gradescope" if names else layout)
+    pattern_layout = "gradescope" if names else layout
+    patterns = _compile_patterns(pattern_layout)
     attributions = _resolve_canvas_groups([_attribute_file(file, patterns) for file in files])
     if layout is None and not names:
         attributions = _verify_detected_layout(attributions, has_command=has_command)
@@ -247,6 +251,7 @@ def _strip_wrapper_folders(
             return files
         inner = [replace(file, path=PurePosixPath(*file.path.parts[1:])) for file in inner]
     attributions = [_attribute_file(file, patterns) for file in inner]
+    # A copy suffix is the " (1)" in "server (1).py".
     if inner is files or any(
         strip_copy_suffix(file.path).as_posix().lower() in SERVER_FILE_NAMES for file in inner
     ):
@@ -270,10 +275,10 @@ def _verify_detected_layout(
 ) -> list[FileAttribution]:
     """Return *attributions*, corrected if necessary. Only Canvas and plain names can mislead."""
     if not _is_canvas(attributions, has_command=has_command):
-        attributions = [
-            _attribute_file(item.file, {}) if item.layout == "canvas" else item
-            for item in attributions
-        ]
+        attributions = list(attributions)
+        for index, item in enumerate(attributions):
+            if item.layout == "canvas":
+                attributions[index] = _attribute_file(item.file, patterns={})
     plain = [attribution for attribution in attributions if attribution.layout == "plain"]
     if 2 * len(_by_student(plain)) <= len(_by_student(attributions)):
         return attributions  # The platform has named most of the class.

@@ -2,7 +2,8 @@
 Renders a trace's space-time diagram as text for a terminal.
 
 ``stage`` converts the trace to a scene, a sequence of steps. Each step has a label (``words``) and
-the servers' statuses (``lives``). A ``tag`` connects the two rows of a delayed message.
+the servers' statuses (``lives``). A step is an arrow (a message), a note (an event at one server)
+or a banner across all servers. A ``tag`` connects the two rows of a delayed message.
 """
 
 import re
@@ -60,6 +61,7 @@ BANNERS = {
 }
 """The character that fills each kind of banner, and its style."""
 LEGEND: Sequence[tuple[Callable[[DiagramStep], bool], str]] = (
+    # "saved" means that the server wrote its state to disk in this step.
     (lambda step: isinstance(step, Arrow | Note) and step.saved, "# saved"),
     (lambda step: isinstance(step, Arrow) and step.refused, "! refused"),
     (lambda step: isinstance(step, Arrow) and step.tip is ArrowTip.LOST, "x lost"),

@@ -37,7 +37,7 @@ class Ballot:
     promises: int = 0
     """The bit set of the servers whose promises reached the proposer."""
     promises_at_accept: int = 0
-    """*promises* when the Accept was sent. Stays 0 for the master's number, which needs none."""
+    """*promises* when the Accept was sent. Stays 0 if a master has skipped phase 1."""
     is_accept_sent: bool = False
 
 
@@ -53,7 +53,11 @@ class LinkRecord:
     unobserved_voters: int = 0
     """The bit set of the servers that may have voted during a gap in their trace."""
     early_votes: dict[tuple[PeerID, str], tuple[EarlyVote, int]] = field(default_factory=dict)
-    """Pipelined votes, each with its incarnation, by voter and the value's unique tag."""
+    """
+    Pipelined votes, cast before the voter knew the previous link's decision.
+
+    Maps the voter and the value's unique id to the vote and the voter's incarnation.
+    """
 
     def ballot(self, proposal_id: ProposalID) -> Ballot:
         """Return what is known of *proposal_id*."""

@@ -1,4 +1,4 @@
-"""BITFIELD: integers of any width inside a string. Sidekiq keeps its histograms in them."""
+"""BITFIELD: integers of any width inside a string. The job queue Sidekiq uses it for metrics."""
 
 from typing import NamedTuple
 
@@ -100,7 +100,8 @@ def parse_bit_offset(argument: str, unit: int = 1) -> int:
 def check_length(keyspace: Keyspace, length: int) -> None:
     """Raise CommandFailedError unless a string may be padded to this *length*."""
     if length > keyspace.size_max:
-        # In versions 1 to 7 of the commands, the error names Redis' setting instead of ours.
+        # In versions 1 to 7 of the state machine, the error names Redis' setting instead of ours.
+        # `keyspace.encoding` describes the behaviour of the version in use.
         has_new_errors = keyspace.encoding.has_specific_size_errors
         setting = "limits.value_bytes_max" if has_new_errors else "proto-max-bulk-len"
         raise CommandFailedError(f"ERR string exceeds maximum allowed size ({setting})")
@@ -137,6 +138,7 @@ def _bit_field(keyspace: Keyspace, key: str, *clauses: Clause) -> Result:
     string = bytearray(old.ljust(end, b"\0"))
     results = tuple([_run_subcommand(string, *operation) for operation in operations])
     if end:
+        # `added` is an upper bound on the number of changed bytes.
         keyspace.write(key, bytes(string), added=len(string))
         if string == old:
             keyspace.untouch()  # A write that changes nothing does not abort a WATCH.

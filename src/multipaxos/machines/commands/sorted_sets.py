@@ -47,6 +47,9 @@ SORT_COST = 2000
 """The cost, in estimated nanoseconds, of sorting one member of a reply."""
 WITH_SCORES = {"WITHSCORES": SCORED_PAIRS}
 
+# In a declaration, a "shape" gives the reply's RESP3 types. `is_cheap` skips the dry run that
+# estimates the running time. `run_batch` executes several such commands on one key at once.
+# `returns_old_value` lets the servers keep a larger result than usual, to answer a retry.
 COMMANDS = DeclarationTable()
 reads = COMMANDS.reads
 writes = COMMANDS.writes
@@ -371,7 +374,7 @@ def _combine_sets(
 
 def _combined_reply(combine: _Combine, keyspace: Keyspace, *arguments: Any) -> Result:
     pairs = collect_items(keyspace, _combine_sets(combine, keyspace, *arguments[:-1]))
-    order = keyspace.as_latin1([member for member, _ in pairs])
+    order = keyspace.as_latin1([member for member, _ in pairs])  # Ties are sorted bytewise.
     keyspace.add_command_cost(SORT_COST * len(pairs))
     scores = [score for _, score in pairs]
     ranked = sorted_in_chunks([*zip(scores, order, pairs, strict=True)])

@@ -105,7 +105,7 @@ class CostMeter:
     memory_bytes_max: float = COMMAND_MEMORY_BYTES_MAX
     """The limit on ``memory_bytes``."""
     allocation_budget_bytes: float = inf
-    """How many more bytes a slow request may allocate for results and new data."""
+    """How many more bytes a request over QUICK_COST_MAX may allocate for results and new data."""
     _next_check_cost: float = COST_BETWEEN_CHECKS
     """The value of ``total_cost`` above which the limits are checked again."""
 

@@ -34,6 +34,7 @@ _SIGNATURE_CHARACTERS_MAX = 16 * 1024
 
 def valkey_name_of(key: str, entry: Entry) -> str | None:
     """Return NAME if *entry* is a string at one of the keys under ``valkey/NAME/``, else None."""
+    # An entry with an expiry is a tuple. HEADER_PREFIX marks a collection, such as a list or hash.
     text = entry[0] if type(entry) is tuple and entry else entry
     match = type(text) is str and not text.startswith(HEADER_PREFIX) and _KEY.fullmatch(key)
     return match[1] if match else None

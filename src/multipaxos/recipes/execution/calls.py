@@ -110,7 +110,7 @@ class RecipeRunner(ABC):
         return wall_milliseconds() / 1000
 
     async def servers_time(self) -> float:
-        """Return the servers' time of day. An embedded server has only this process's clock."""
+        """Return the servers' time of day; the local time if the server runs in this process."""
         clock = getattr(self.store, "_servers_clock", None)
         if clock is None:
             return self.time_of_day()
@@ -284,7 +284,8 @@ class RecipeCall:
                 return None  # It was cancelled meanwhile.
             if not getattr(self._runner.store, "_restarts_after_halt", False):
                 raise
-        # An embedded server's watches end when it halts. Report a gap, so that the caller rereads.
+        # A server in this process has failed and is restarting, which ends its watches. Report a
+        # gap, so that the caller rereads.
         await self.sleep(min(RETRY_SECONDS, seconds))
         return Change(link=self._watch_from_link - 1, index=0, key=None, value=None, missed=True)
 

@@ -73,7 +73,7 @@ holds the request, and the request's result.
 """
 ProxySessionRow: TypeAlias = tuple[ClientId, Integer, Integer, Result, Integer, Integer]
 """
-The session of a client that is a proxy. It records the proxy's newest request, in six items.
+The session of our Redis proxy, as a client. It records the proxy's newest request, in six items.
 
 The first four are as in a SessionRow: the client's id, the sequence number, the number of the log
 entry, and the result. The fifth is the time of the request on the cluster's shared clock, in
@@ -106,7 +106,8 @@ class WireRules(StrictStruct, omit_defaults=True):
 
     ``{"sessions":9,"machine":3,"promises":0,"acceptances":0,"quota":2048}``
 
-    The quota limits the size of the stored data, in MiB. 0 means that no quota is set.
+    "promises" and "acceptances" are the quorum sizes of phases 1 and 2. The quota limits the size
+    of the stored data, in MiB. 0 means that no quota is set.
     """
 
     sessions_max: PositiveInteger = field(name="sessions")
@@ -144,7 +145,7 @@ class WireUpdates(StrictStruct, tag_field="kind", tag="updates", omit_defaults=T
     passed: Integer = 0
     """A lower bound on the microseconds since the previous link of this kind."""
     tag: ChainId = ""
-    """An id by which an early vote for the next link can refer to this link."""
+    """An id by which a pipelined vote (WireEarlyVote) for the next link can refer to this link."""
 
 
 class WireNewMaster(StrictStruct, tag_field="kind", tag="master"):
@@ -193,6 +194,7 @@ class WireMember(StrictStruct):
     peer: Address
     client: Address
     replaces: Annotated[str, Meta(max_length=UID_LENGTH_MAX)]
+    """The member whose vote this server is to take over, if any."""
 
 
 class WireUsersFile(StrictStruct):
@@ -200,8 +202,10 @@ class WireUsersFile(StrictStruct):
 
     digest: Name
     number: Integer
+    """The revision of this file of accounts and permissions."""
     changed_at: Integer
     replaced: tuple[Name, ...]
+    """The digests of earlier revisions."""
     text: str
 
 
@@ -236,8 +240,11 @@ class WireSnapshot(StrictStruct, omit_defaults=True):
     master: WireNewMaster | None
     charter: WireCharter | None = None
     digest: Digest = 0
+    """A checksum of all changes, which servers compare."""
     time: Integer = 0
+    """The replicated clock, in microseconds."""
     tag: ChainId = ""
+    """The tag of the newest link with requests."""
     proxies: tuple[tuple[ProxySessionRow, ...], Integer] | None = None
 
 
@@ -262,6 +269,7 @@ class WireVotes(StrictStruct, omit_defaults=True):
     founders: Founders
     founding: WireFounding | None
     instance: Integer
+    """The number of the link in progress."""
     votes_from: Integer
     """The first link on which this server may vote."""
     promised: Proposal | None

@@ -113,9 +113,11 @@ def estimate_cost(
         return NO_COST
     if request[0] == SCRIPT or not isinstance(unwrap_machine(replica.machine), KeyedMachine):
         # Do not estimate a script, because the server that runs it enforces its limits. Do not
-        # estimate a request to a user-defined state machine either, because its cost is unknown.
+        # estimate a request to a user-defined state machine (not our key-value KeyedMachine)
+        # either, because its cost is unknown.
         return NO_COST
     if is_large:
+        # Charge the whole budget of the requests in flight.
         return CostEstimate(IN_FLIGHT_COST_MAX, is_complete=False)
     conditions, commands = split_request(request)
     estimate = NO_COST
@@ -126,7 +128,7 @@ def estimate_cost(
             replica,
             request,
             cost_max,
-            inf,
+            memory_bytes_max=inf,
             computes_reserve=is_near_limit,
             protected_bytes=protected_bytes,
         )
@@ -216,6 +218,7 @@ def _element_characters(state: State, commands: Iterable[Command]) -> int:
     )
     total = 0
     for (key, database), count in counts.items():
+        # At time 0, no key has expired.
         raw_header = value_at_time(0, database_entries(state, database).get(key))
         if not raw_header:
             continue

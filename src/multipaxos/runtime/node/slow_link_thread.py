@@ -36,7 +36,7 @@ class SlowLinkThread:
         self, driver: Driver, change_log: ChangeLog, clock: Scheduler, now: Callable[[], float]
     ) -> None:
         """
-        Apply links for *driver*. *now* returns the time by the driver's clock.
+        Apply links for *driver*, which runs the protocol. *now* returns the time by its clock.
 
         The links get their own job queue (:class:`TimeSlicer`), so they never wait behind costly
         reads.
@@ -97,6 +97,7 @@ class SlowLinkThread:
             return effect
 
         def end(effect: ComputeEffect) -> None:
+            # Requests carry their arrival time. If it were stale, their keys would expire late.
             refresh_queued_timestamps(self._driver.replica, self._driver.replica.queue)
             event(effect)
 

@@ -3,7 +3,7 @@ The reports that a server gives about itself: its status, members, readiness and
 
 The members come from the charter, the replicated record of the membership and the settings
 (``rules``). A member's ``birth`` is its incarnation id, which is empty until the member may vote.
-``founding`` is the chain's first link.
+``founding`` is the chain's first link, and ``instance`` is the number of the link in progress.
 """
 
 import json
@@ -49,10 +49,9 @@ class ServerAddresses:
 
     def to_dict(self) -> dict[str, str | None]:
         """Return the addresses as strings."""
-        return {
-            "peer": None if self.peer is None else str(self.peer),
-            "client": None if self.client is None else str(self.client),
-        }
+        peer = None if self.peer is None else str(self.peer)
+        client = None if self.client is None else str(self.client)
+        return {"peer": peer, "client": client}
 
 
 def addresses(
@@ -99,12 +98,13 @@ def replica_status(
         "uid": replica.uid,
         "cluster": replica.membership.cluster,
         "chain": replica.chain_id,
+        # The chain that this chain has replaced, as in a forced recovery after quorum loss.
         "succeeds": predecessor_of(replica.founding),
         "link": replica.instance - 1,
         "state": replica.machine.kind,
         "release": release(),
         "machine_version": replica.newest_machine.version,
-        "holds_version": replica.holds_version,
+        "holds_version": replica.holds_version,  # Pinned by the operator, to allow a downgrade.
         "value": summary,
         "has_keys": isinstance(replica.snapshot.value, Map),
         "master": replica.master,
@@ -119,11 +119,14 @@ def replica_status(
 
 def size_status(replica: BaseReplicatedValue, state_bytes_max: int) -> dict[str, object]:
     """Return the state's size, in total and in parts, and the largest size that fits in memory."""
+    sized_state = replica.snapshot.tally()
+    database_bytes = database_sizes(replica)
+    valkeys = [] if is_out_of_cluster(replica) else stored_valkeys(replica)
     return {
-        "quota_used_bytes": replica.snapshot.tally().bytes,
+        "quota_used_bytes": sized_state.bytes,
         "memory_for_state_bytes": state_bytes_max,
-        "database_bytes": database_sizes(replica),
-        "valkeys": [] if is_out_of_cluster(replica) else stored_valkeys(replica),
+        "database_bytes": database_bytes,
+        "valkeys": valkeys,
     }
 
 
@@ -136,7 +139,7 @@ def database_sizes(replica: BaseReplicatedValue) -> dict[int, int]:
 
 
 def stored_valkeys(replica: BaseReplicatedValue) -> list[dict[str, Any]]:
-    """Return the name, database and size of each Valkey server's data stored in this cluster."""
+    """Return the name, database and size of each external Valkey server's log and snapshot."""
     sized_state = replica.snapshot.tally()
     indexes = {
         number: sized_state.key_index_of(number).valkeys
@@ -213,7 +216,7 @@ def is_out_of_cluster(replica: BaseReplicatedValue) -> bool:
 
 
 def phase(replica: BaseReplicatedValue) -> str:
-    """Describe the server's progress towards serving."""
+    """Describe the server's progress towards serving. "No memory" means no stored state."""
     if _is_rejected_by_members(replica):
         return WAITS_TO_BE_ADDED
     if not replica.chain_id:
@@ -310,6 +313,7 @@ def describe_position(replica: BaseReplicatedValue) -> str:
 
 def _describe_value(replica: BaseReplicatedValue) -> str:
     value = replica.snapshot.value
+    # HEADER_PREFIX marks an encoded collection, such as a list.
     if value is None or (isinstance(value, str) and not value.startswith(HEADER_PREFIX)):
         return quoted(value)
     return replica.machine.summary(value) or "nothing"
@@ -343,7 +347,9 @@ def _lease_status(
     # The master holds the lease. A follower "respects" it, by waiting for it to expire.
     kind = "respected" if replica.lease is None else "held"
     seconds = seconds_left(replica.lease or Timer.FOREIGN_LEASE)
-    return {"kind": kind, "seconds_left": round(seconds, 3)} if seconds > 0 else None
+    if seconds > 0:
+        return {"kind": kind, "seconds_left": round(seconds, 3)}
+    return None
 
 
 def _format_proposal(proposal_id: ProposalID) -> str | None:

@@ -93,7 +93,7 @@ class ScriptThreads:
             executor = Executor(self._value_bytes_max)
         except Exception as error:  # noqa: BLE001 - a bug must fail only this batch
             report_unexpected_error(error)
-            return AbortReason.FAULT
+            return AbortReason.FAULT  # The client gets an internal error.
 
         def execute(deadline: float, execution: ScriptExecution) -> bool:
             executor.execute(execution)

@@ -9,8 +9,8 @@ Waiters are not replicated. When a link leaves n elements at a key, this server 
 first n waiters in that key's queue. If another server was quicker, a waiter gets nothing and keeps
 its queue position.
 
-To keep the commands linearizable (I11 in the project's list of invariants), a waiter gets nil only
-if its keys were empty at some moment of its wait. There are two ways to know that:
+To keep the commands linearizable, a waiter gets nil only if its keys were empty at some moment of
+its wait. There are two ways to know that:
 
 - The waiter's own pop has found the keys empty.
 - This server has found the keys empty after a *read barrier* that began during the wait. A read
@@ -213,6 +213,7 @@ class ServerWaiters:
         try:
             yield
         except Exception as error:  # noqa: BLE001 - a bug must fail only these waiters
+            # `instance` numbers the link in progress. Chosen is the outcome of an executed request.
             failed = Chosen(link=self._server.instance - 1, result=report_unexpected_error(error))
             self._end_waits([waiter for waiter in waiters if waiter.pop is None], failed)
 
@@ -251,14 +252,17 @@ class ServerWaiters:
             on_read = partial(self._on_last_ids_read, waiter)
             # Ask the state machine whether the command is read-only. An older version of the state
             # machine may not know the command, and then treats it as a write.
-            request = pack(reads, reads=self._server.replica.machine.is_read(reads[0]))
-            waiter.pop = self._pops.submit(request, lambda _: None, on_read)
+            pipeline = pack(reads, reads=self._server.replica.machine.is_read(reads[0]))
+            waiter.pop = self._pops.submit(pipeline, lambda _: None, on_read)
         elif waiter.wake_proxy is None:
             on_popped = partial(self._on_popped, waiter)
             waiter.pop = self._pops.submit(waiter.command, waiter.track_request(), on_popped)
         else:
-            # The proxy submits this pop itself. A placeholder marks it as in flight.
-            waiter.pop = Pop(RequestID("", 0), waiter.command, 0, None, is_answered=True)
+            # The client is behind our Redis proxy, which submits the pop itself. A placeholder
+            # marks the pop as in flight.
+            waiter.pop = Pop(
+                RequestID("", 0), waiter.command, earliest_link=0, on_outcome=None, is_answered=True
+            )
             waiter.wake_proxy(partial(self._on_popped, waiter))
         self._pops_in_flight[waiter] = len(waiter.wait.keys)
         self._needing_barrier.pop(waiter, None)
@@ -334,7 +338,8 @@ class ServerWaiters:
 
         Otherwise, give up waiting if the waiter's timeout has passed.
         """
-        is_supported = waiter.command[0] in self._server.replica.machine.forms
+        command_signatures = self._server.replica.machine.forms
+        is_supported = waiter.command[0] in command_signatures
         if not is_supported or any(
             waiter.wait.must_run(*self._locate_key(key)) for key in waiter.wait.keys
         ):

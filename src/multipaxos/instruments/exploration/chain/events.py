@@ -29,7 +29,7 @@ CHAIN_ID = "explored-chain"
 CANCEL_LEASE_TIMERS = tuple(
     TimerChange(timer, TimerAction.CANCELLED) for timer in (*OWN_LEASE_TIMERS, Timer.FOREIGN_LEASE)
 )
-"""A crash cancels all lease timers."""
+"""A crash cancels the timers of the server's own lease, and of another server's (foreign) lease."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,13 +129,14 @@ class EventRunner:
         self.server = server
         self.bounds = bounds
         self.replica_class = replica_class
-        if server < bounds.slow:
+        if server < bounds.slow:  # The first `bounds.slow` servers apply links in the background.
             self.replica_class = type("SlowReplicatedValue", (SlowServer, replica_class), {})
         self.membership = Membership(cluster=CLUSTER, uid=bounds.uids[server], servers=bounds.uids)
         self.settings = bounds.settings
         self.rng = DeterministicRandom(server)
-        # Link 0 bootstraps the chain, with the initial members, their incarnation ids ("births")
-        # and the replicated settings ("rules"). Together, these make up the "charter".
+        # Link 0 (Founding) bootstraps the chain, with the initial members ("founders"), their
+        # incarnation ids ("births") and the replicated settings ("rules"): together, the "charter".
+        # A temporary replica supplies the initial settings.
         replica = throwaway_server(replica_class, bounds.founders, bounds.settings, bounds.machine)
         self.founding = Founding(
             chain_id=CHAIN_ID,
@@ -202,9 +203,10 @@ class EventRunner:
         founding = self.founding
         incarnation_id = f"birth-{disk_losses + 1}-of-{uid}" if disk_losses else f"birth-of-{uid}"
         is_initial_member = uid in self.bounds.founders and not disk_losses
+        initial_members = founding.founders if is_initial_member else ()
         return DurableState(
             birth=incarnation_id,
-            founders=founding.founders if is_initial_member else (),
+            founders=initial_members,
             founding=founding,
             instance=1,
             snapshot=Snapshot(
@@ -232,7 +234,7 @@ class EventRunner:
         return result
 
     def _check_lease(self, result: EventResult, *, is_valid: bool) -> None:
-        # Follows the driver's duties in the docstring of LocalRead.
+        # As in a real server: answer the read if the lease is still valid, and otherwise retry it.
         read, *others = result.process.pending_reads
         result.process = result.process._replace(pending_reads=tuple(others))
         replica = result.process.replica
@@ -258,15 +260,15 @@ class EventRunner:
         result.process = result.process.after_outbox(outbox)
         result.timer_changes.extend(timer_change(*change) for change in outbox.timers.items())
         if outbox.save and self.server < self.bounds.slow:
-            result.process.replica.work_ahead()
+            result.process.replica.work_ahead()  # Precomputes the effect of the accepted link.
 
 
 def _submit(replica: BaseReplicatedValue, call: ClientRequest) -> None:
     """Mirror ``Driver.submit``, except that checking the clock is a separate event, CheckLease."""
     request_id = call.request_id
     lease = replica.lease
-    is_busy = replica.paxos.asked_to_accept
-    read_results = replica.read_at_once({request_id: call.command}) if is_busy else {}
+    is_in_phase_2 = replica.paxos.asked_to_accept
+    read_results = replica.read_at_once({request_id: call.command}) if is_in_phase_2 else {}
     if lease is None or not read_results:
         replica.propose_update(request_id, call.command, call.since)
         return

@@ -25,6 +25,7 @@ class LearnerModel:
         self.instances = [new_instance()]
         """The learner's local states that were found so far."""
         self._state_numbers = Numbering(paxos_instance_key(self.instances[0]))
+        """Maps a state to its index in ``instances``. A new state gets the next index."""
         self._step = cache(self._deliver)
         """Returns the step from one local state to the next, from a cache."""
 
@@ -54,6 +55,7 @@ class LearnerModel:
         instance.receive_accepted(message)
         before = vars(self.instances[number])
         changed = {name for name, value in vars(instance).items() if value != before[name]}
+        # Otherwise learners cannot be checked apart from proposers and acceptors.
         assert changed <= self.learner_attributes, (
             f"to learn changes {changed}: explore with learners in place"
         )

@@ -1,5 +1,5 @@
 """
-Gaps in the traces: the votes of missing servers, and votes that were never traced.
+Gaps in the servers' traces (event logs): the votes of missing servers, and untraced votes.
 
 A killed process may have saved a state without tracing it. It has not sent anything about that
 state either, so a gap covers at most what happened between two traced saves.
@@ -15,7 +15,7 @@ from multipaxos.trace.descriptions.values import NO_PROPOSAL
 CLEAN_STOP_EVENT = "stopped"
 """
 After this event, all saves of the process are traced. That is not so after a kill, nor after a
-halt, where a failed save may still have reached the disk.
+halt on a fatal error, where a failed save may still have reached the disk.
 """
 
 POST_SAVE_EVENTS = frozenset(
@@ -147,5 +147,6 @@ class _LastSave:
 
     @classmethod
     def from_event(cls, saved: Mapping[str, Any]) -> "_LastSave":
+        # "instance" is the link in progress, and "votes_from" the first link open to its votes.
         lowest = min([saved["instance"], *(link["number"] for link in saved["decided"])])
         return cls(lowest, max(saved["instance"], saved["votes_from"]), exists=True)

@@ -105,7 +105,7 @@ def build_operation(
     succeeded. *link* is the link that holds the request, if an observer knows it.
     """
     result: Result = UNTOLD
-    if isinstance(outcome, Chosen):
+    if isinstance(outcome, Chosen):  # The cluster has executed the request.
         status = Status.OK
         result = outcome.result
         link = outcome.link
@@ -113,12 +113,14 @@ def build_operation(
         status = Status.REFUSED
     else:
         status = Status.UNKNOWN
+    if returned_at is None:
+        returned_at = math.inf
     return Operation(
         name=str(request_id),
         command=command,
         status=status,
         result=result,
         called_at=called_at,
-        returned_at=math.inf if returned_at is None else returned_at,
+        returned_at=returned_at,
         link=link,
     )

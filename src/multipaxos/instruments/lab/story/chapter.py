@@ -49,13 +49,13 @@ class Frame:
 
     @property
     def view(self) -> str:
-        """Which server state to show. The frame's directive overrides the chapter's."""
+        """Which server state to display: the last ``show VIEW`` directive, or else Paxos votes."""
         views = self.directive_arguments("show")
         return views[-1] if views else "votes"
 
     @property
     def side_trip_title(self) -> str:
-        """The title of the side trip (optional section) that begins here, or an empty string."""
+        """The title of an optional section that ``side trip TITLE`` begins here, or else empty."""
         return "".join(self.directive_arguments("side")).removeprefix("trip ")
 
     def directive_arguments(self, keyword: str) -> list[str]:

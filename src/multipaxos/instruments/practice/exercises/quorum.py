@@ -1,8 +1,8 @@
 """
 Exercise: the student decides whether a list of votes is a quorum.
 
-``solution.ask`` calls the student's code. The attacks test it in a scripted simulation (``Run``)
-and in every order of events (``Orders``).
+``solution.ask`` calls the student's code. The *attacks* try to make that code violate safety: in a
+scripted simulation (``Run``), and by model checking every order of events (``Orders``).
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -101,7 +101,7 @@ HINT = "Find two quorums without a common server."
 
 EXERCISE = Exercise(
     title="Counting a quorum",
-    level=3,
+    level=3,  # The exercises are sorted by level, the easiest first.
     skeleton=SKELETON,
     functions=("is_quorum",),
     cases=(
@@ -113,8 +113,8 @@ EXERCISE = Exercise(
         _case("AX", "ABC", "X has no vote: it may have been removed.", answer=False),
         _case("A", "A", "A server that is alone is a majority of one.", answer=True),
     ),
-    variations=_variations,
-    roles=Counting,
+    variations=_variations,  # Generated cases, against hard-coded answers.
+    roles=Counting,  # The proposer, acceptor and learner.
     quorums=quorums,
     attacks=(
         Run(

@@ -1,6 +1,6 @@
 """
 The simulator's nemesis: it decides which faults a run has, and injects them.
 
-Read the modules ``fault_plan``, ``schedule`` and ``injector`` first. Then read ``triggers``,
-``swarm`` and ``fault_profiles``, which make rare states common.
+Read the modules ``fault_plan``, ``schedule`` and ``injector`` first. Three more make rare states
+common: ``triggers`` (faults in reaction to events), ``swarm`` (swarm testing), ``fault_profiles``.
 """

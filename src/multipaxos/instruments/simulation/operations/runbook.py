@@ -8,9 +8,10 @@ A procedure does only what the manual allows, and skips any step that would leav
 servers to decide. So it must always complete once the faults stop, and must leave a cluster in
 which any majority can decide.
 
-Servers with empty disks bootstrap a chain, which stores the membership as a ``Charter``. A disaster
-recovery or a restore replaces the chain with a successor chain. A server is *enabled* unless the
-operator keeps it down.
+Servers with empty disks (the ``founders``) bootstrap a chain, which stores the membership and the
+shared settings (``rules``) as a ``Charter``. A *recovery* forces a new cluster from one survivor of
+a quorum loss, and a *restore* starts a cluster from a backup. Both replace the chain with a
+successor chain. A server is *enabled* unless the operator keeps it down.
 """
 
 from collections import Counter
@@ -199,9 +200,10 @@ class Runbook:
         member_addresses = (
             ",".join((peer, *self._addresses_of(peer))) for peer in self._membership.voters
         )
+        subcommand = "REPLACE" if replaces else "ADD"
         arguments = (replaces, uid) if replaces else (uid,)
         yield from self._change_membership(
-            "REPLACE" if replaces else "ADD",
+            subcommand,
             (*arguments, *self._addresses_of(uid), *member_addresses),
             is_done=lambda: self._membership.member(uid) is not None,
         )
@@ -231,7 +233,7 @@ class Runbook:
         self, subcommand: str, arguments: Command, *, is_done: Callable[[], bool]
     ) -> Procedure:
         while not is_done():
-            version = str(self._membership.since)
+            version = str(self._membership.since)  # The link that last changed the membership.
             yield from self._send_request((MULTIPAXOS, "MEMBERS", subcommand, version, *arguments))
 
     # -- processes ---------------------------------------------------------------------------------
@@ -271,6 +273,7 @@ class Runbook:
         """Let a server fall far behind, and then check that a bare majority can decide."""
         yield from self._stop()
         with self.suspend_faults():
+            # Exceed the lag up to which a server may join without first catching up.
             for _ in range(JOIN_LAG_LINKS_MAX + 8):
                 yield from self._write()
         yield from self._majority()
@@ -320,7 +323,7 @@ class Runbook:
                 cluster.prepare_to_stop(uid)
                 deadline = cluster.time.now + STOP_SECONDS_MAX
                 while (
-                    server.driver
+                    server.driver  # None once the process has ended.
                     and not server.replica.is_ready_to_stop
                     and cluster.time.now < deadline
                 ):
@@ -496,8 +499,8 @@ class Runbook:
         """
         Rehearse a restore, and check that the clone does not disturb the original cluster.
 
-        A spare server restores the last backup with ``--copy``, while no member can reach it. It
-        then contacts the members, as it would if its configuration were copied from theirs.
+        A spare server restores the last backup as an independent clone (*is_copy*), while no member
+        can reach it. It then contacts the members, as if its configuration were copied from theirs.
         """
         cluster = self.cluster
         spares = self._non_members()
@@ -524,7 +527,8 @@ class Runbook:
             server = cluster.servers[uid]
             for member in members:
                 if server.driver is not None:
-                    server.gate.run(partial(server.ask_where, member))
+                    ask_for_log_position = partial(server.ask_where, member)
+                    server.gate.run(ask_for_log_position)  # Deferred while the process is paused.
             yield SETTLE_SECONDS
             yield from self._write()
             yield from self._shut_down([uid])
@@ -569,6 +573,7 @@ class Runbook:
         users = self._users
         # Without forwarding, a server's proposal waits for as long as another server is master.
         all_forward = all(issubclass(cluster.class_of(uid), Forwarding) for uid in cluster.uids)
+        # USERS_RELEASE is the first version that replicates the users file.
         if not all_forward or self._membership.rules.machine_version < USERS_RELEASE:
             return
         old = users.newest_version + 1
@@ -683,6 +688,7 @@ class Runbook:
         return state is not None and state.snapshot.charter == self._membership
 
     def _is_no_server_stalled(self) -> bool:
+        """Return whether no server is paused in the middle of handling an event."""
         return not any(server.stalled for server in self.cluster.live())
 
     def _non_members(self) -> list[PeerID]:
@@ -716,7 +722,7 @@ class Runbook:
 
     def _addresses_of(self, uid: PeerID) -> tuple[str, str]:
         peer_address = self.cluster.addresses.actual[uid]
-        client_address = peer_address.replace(":7", ":6")
+        client_address = peer_address.replace(":7", ":6")  # The same host, with another port.
         return peer_address, client_address
 
     def _shuffled(self, uids: Iterable[PeerID]) -> list[PeerID]:

@@ -1,5 +1,5 @@
 """
-The configuration of a simulation run's servers and proxies, and fakes for their operating system.
+The configuration of simulated servers and our Redis proxies, and fakes for their operating system.
 
 After the run, a checker verifies the clients' replies by repeating their commands on a reference
 model. So it must be able to reproduce the servers' wall clocks and random numbers.
@@ -45,7 +45,7 @@ USERS: Mapping[str, User] = {
     "app": User(passwords=(PASSWORD,), write=("",), databases=tuple(DATABASES), admin=True),
     "limited": User(passwords=(PASSWORD,), read=("b",), write=("a", "c", "q/"), databases=(0, 1)),
 }
-"""The simulated users. Their passwords are not hashed, because hashing is slow on purpose."""
+"""The simulated users, with their key prefixes. Passwords are not hashed, since hashing is slow."""
 USERS_PROBABILITY = 0.3
 """The probability that the servers of a run have users."""
 AUDIT_LOG_PROBABILITY = 0.2
@@ -62,6 +62,7 @@ class RunEnvironment:
         *current_server* returns the name of the server whose code is running right now.
         """
         self._rng = rng = Random(f"{plan.seed}/surroundings")
+        # Small values make rare code paths common. Clients may notice limits, but not thresholds.
         self.thresholds, self.limits = choose_thresholds(plan.seed)
         self.users = USERS if rng.random() < USERS_PROBABILITY else None
         audit_file = Path(devnull) if rng.random() < AUDIT_LOG_PROBABILITY else None

@@ -1,4 +1,4 @@
-"""The server's or proxy's side of a simulated client connection."""
+"""The accepting side of a simulated client connection, at a server or at our Redis proxy."""
 
 from socket import MSG_PEEK
 from types import SimpleNamespace

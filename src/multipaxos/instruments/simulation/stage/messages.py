@@ -44,7 +44,11 @@ class MessageCommands(StageBase):
         the number 12 in the trace.
         """
         envelopes: Iterable[Envelope]
-        envelopes = list(self.cluster.manual.held) if rest == "all" else self._select_each(rest)
+        if rest == "all":
+            manual_network = self.cluster.manual  # Holds messages until the script delivers them.
+            envelopes = list(manual_network.held)
+        else:
+            envelopes = self._select_each(rest)
         for envelope in envelopes:
             self.delivery.drop(envelope)
 
@@ -118,7 +122,8 @@ class MessageCommands(StageBase):
         """Return the oldest held message whose network path is not blocked."""
         paths = self.cluster.network.wires
         for envelope in self.delivery.held:
-            if paths.carry(envelope.sender, envelope.receiver):
+            is_reachable = paths.carry(envelope.sender, envelope.receiver)
+            if is_reachable:
                 return envelope
         return None
 

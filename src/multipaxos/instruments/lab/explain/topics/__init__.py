@@ -1,1 +1,1 @@
-"""The protocol's rules by topic, with the functions that explain trace events in the web UI."""
+"""The rules of Paxos by topic, with functions that explain simulated events in the browser UI."""

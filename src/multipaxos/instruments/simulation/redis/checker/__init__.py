@@ -10,7 +10,7 @@ The replicated log already gives the order of all writes, so no search over orde
 4. ``allowed_errors`` decides which errors the simulation's faults and lowered limits explain.
    ``script_caches`` decides when NOSCRIPT is not allowed.
 5. ``consistency`` and ``quota`` check the states themselves, whatever the clients have seen.
-6. ``change_feeds`` checks the changes of keys that MULTIPAXOS WATCH sends to its clients, and
+6. ``change_feeds`` checks the key changes that our etcd-style command MULTIPAXOS WATCH streams, and
    ``backups`` checks what MULTIPAXOS BACKUP sends.
 7. ``introspection`` checks what the servers report about the cluster once the faults have ended.
 8. ``run_checker`` puts these together. It also checks subscribers, and calls that got no reply.

@@ -1,5 +1,5 @@
 """
-Very low values for the thresholds and limits of simulated servers and proxies.
+Very low values for the thresholds and limits of simulated servers and our Redis proxies.
 
 Each simulation run lowers a random subset of them, so that small requests reach rare code paths.
 For example, a request of a few bytes then counts as large or costly, and a page (tree node) of a
@@ -90,7 +90,8 @@ THRESHOLDS: Mapping[str, tuple[float, ...]] = {
 """
 Maps the dotted path of each threshold constant to the very low values that a run may give it.
 
-A threshold only selects a code path, so clients must see no difference when it is lowered.
+A threshold only selects a code path, so clients must see no difference when it is lowered. Each is
+documented where it is defined. A time limit of -1 seconds is always exceeded.
 """
 
 
@@ -101,7 +102,7 @@ class Limit:
     values: Mapping[str, tuple[float, ...]]
     """Maps each constant behind this limit to the low values to pick from. All are set together."""
     errors: tuple[str, ...] = ()
-    """Substrings of the errors that it may cause."""
+    """Substrings of the errors that it may cause. UNKNOWN reports a request's unknown outcome."""
     drops_connections: bool = False
     """Whether it may close a connection."""
     value_bytes_max: int = VALUE_LIMIT_DEFAULT
