@@ -34,6 +34,7 @@ def handover(targets: Targets, uid: str) -> None:
     Exit code 0: SERVER is the master. Exit code 1: there is no master, or SERVER did not take over.
     Exit code 2: the command is invalid.
     """
+    # `targets` holds the servers to contact, and the connection options from the command line.
     targets, answers = fetch_member_statuses(targets)
     require_an_answer(answers)
     master = _current_master(answers)

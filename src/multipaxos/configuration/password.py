@@ -31,7 +31,7 @@ def whitespace_variants(password: str) -> tuple[str, ...]:
 
 def read_password(path: Path, key: str) -> str:
     """
-    Return the single line of the file *path*, or raise a ConfigError that names *key*.
+    Return the single line of the file *path*, or raise a ConfigError that names the setting *key*.
 
     Blank lines, and spaces and tabs around the password, are ignored, but see
     :func:`whitespace_variants`. Error messages never include the file's contents.

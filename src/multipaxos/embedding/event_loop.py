@@ -25,7 +25,7 @@ class NotRunningError(MultipaxosError):
 
 
 class RestartingError(NotRunningError, NotReachableError):
-    """The embedded server has halted, but will restart. Locks and the like retry on this error."""
+    """The embedded server has halted, but will restart. Our distributed locks then retry."""
 
 
 class LoopFuture(Generic[A]):
@@ -95,6 +95,7 @@ class EventLoop:
 
     def call_later(self, seconds: float, action: Callable[[], object]) -> Any:
         """Call *action* in *seconds*; return a cancellable handle."""
+        # "Unguarded": an exception in the application's action does not affect the server.
         return self.reactor.call_later_unguarded(seconds, action)
 
     async def sleep(self, seconds: float) -> None:
@@ -131,6 +132,7 @@ def _asyncio_host(loop: asyncio.AbstractEventLoop) -> HostLoop:
     from twisted.internet.asyncioreactor import AsyncioSelectorReactor  # noqa: PLC0415 - optional
 
     if isinstance(loop, getattr(asyncio, "ProactorEventLoop", ())):
+        # ReplicatedValue embeds a server in this loop; join_async runs it in another process.
         raise NotStartedError(
             "ReplicatedValue cannot run in Windows' default event loop: use join_async instead"
         )

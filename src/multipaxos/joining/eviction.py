@@ -1,5 +1,8 @@
 """
-Evicts keys from a database that the application has declared a cache, with ``redis_url``.
+Evicts keys from a database that the application has declared a cache.
+
+The application's instances form their own cluster (``multipaxos.join``). It declares a cache when
+it asks for the URL for its Redis client: ``redis_url(cache_mib=...)``.
 
 The evictor is a thread in the application, and an ordinary client of the local Redis proxy. So the
 cluster knows nothing of caches, and eviction ends with the last process that asks for it. A file

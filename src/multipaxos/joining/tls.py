@@ -31,12 +31,14 @@ OTHER_DIRECTORY_MESSAGE = (
 
 def build_server_list(settings: JoinSettings) -> Servers:
     """Return the servers on the peer list, with this instance's own server first."""
-    local_first = sorted(settings.entries, key=lambda entry: entry != settings.me)
+    peers = settings.entries
+    local_first = sorted(peers, key=lambda entry: entry != settings.me)
     identities = {
         (entry.host, entry.port): Identity(CLUSTER_NAME, entry.uid) for entry in local_first
     }
-    # This file records which chain is current after a recovery or a restore. A container's home
-    # directory is not persistent, so the file is kept in the state directory.
+    # This file records which chain is current after a restore from backup, or a forced recovery
+    # from quorum loss. A container's home directory is not persistent, so the file is kept in the
+    # state directory.
     record = ChainRecord(settings.directory / CONFIG_FILE, identities, writes_beside_config=True)
     return Servers(tuple(identities), identities, record, uses_dns=True)
 
@@ -83,7 +85,7 @@ class SharedSecretTlsConnector(TlsConnector):
 
     @override
     def rejection_reason(self, connection: ssl.SSLSocket | ssl.SSLObject) -> str:
-        """Reject another project's server that has a local-only cluster's port and secret."""
+        """In a one-server cluster on localhost, reject another project with our port and secret."""
         if not self._settings.is_local_only:
             return ""
         peer_certificate = ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True) or b"")

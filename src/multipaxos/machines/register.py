@@ -34,6 +34,7 @@ class FirstRegister(StateMachine):
     """
 
     kind = "register"
+    # The syntax of each command.
     forms: ClassVar = {
         "SET": CommandForm(usage="SET value", arguments_min=1, arguments_max=1),
         "GET": CommandForm(usage="GET", reads=True),
@@ -116,7 +117,7 @@ class Register(KeyedMachine):
     @override
     def summary(self, state: State) -> str | None:
         """Return the register's value if that is all that *state* holds; else a count of keys."""
-        # A string that starts with one of these prefixes is the header of a collection.
+        # Such a prefix marks the stored header of a list, hash or other collection.
         if isinstance(state, Map) or (state or "").startswith(self.encoding.header_prefixes):
             return super().summary(state)
         value: str | None = state
@@ -137,6 +138,7 @@ class ThirdRegister(Register):
     earlier = SecondRegister
 
 
+# Generate the classes for the later versions. Each names its predecessor in `earlier`.
 Register.create_versions_after(ThirdRegister)
 
 _KEYLESS_LENGTH_MAX = {"SET": 2, "GET": 1, "CAS": 3}

@@ -1,5 +1,5 @@
 """
-Checks whether applications will still work after they move from a source server to a target server.
+Checks whether applications will still work after a move between two Redis-compatible servers.
 
 The evidence is what the source says about itself: its command statistics, settings, functions,
 modules and clients. The target is asked what it supports, so there is no list here to keep up to
@@ -134,13 +134,20 @@ def _is_administrative(store: StoreClient, name: str) -> bool:
     row = _command_info(store, name)
     # The migration tool itself sends CONFIG GET, so always count that command as administrative.
     # The flags are not enough, because a multipaxos cluster does not flag it as "admin".
-    return name == "config|get" or (row is not None and b"admin" in row[2])
+    if name == "config|get":
+        return True
+    if row is None:
+        return False
+    flags = row[2]
+    return b"admin" in flags
 
 
 def _command_info(store: StoreClient, name: str) -> Any:
     """Return what COMMAND INFO says about the command *name*, or None if it is nil or an error."""
     (reply,) = store.pipeline([(b"COMMAND", b"INFO", name.encode())])
-    return reply[0] if reply and not is_error(reply) else None
+    if not reply or is_error(reply):
+        return None
+    return reply[0]
 
 
 def _format_commands(names: Sequence[str]) -> str:
@@ -178,8 +185,9 @@ def _check_eviction(source: Mapping[str, str], target: Mapping[str, str]) -> Ite
         # Hosted services set an eviction policy by default, so the application may not need it.
         # Therefore only warn, unless the source has really evicted keys.
         evicted = int(source.get("evicted_keys", 0))
+        severity = Severity.BREAKS if evicted else Severity.WARNING
         yield Finding(
-            Severity.BREAKS if evicted else Severity.WARNING,
+            severity,
             f"the source evicts keys when it is full (maxmemory-policy is {policy}; evictions so "
             f"far: {evicted:,}). The target has no eviction, and refuses writes instead",
         )

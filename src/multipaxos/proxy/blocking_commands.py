@@ -1,5 +1,5 @@
 """
-Runs blocking commands, such as BLPOP, at a proxy. Each command takes two steps.
+Runs blocking commands, such as BLPOP, at our Redis proxy. Each command takes two steps.
 
 The first step is the *wait*: the proxy asks a server to tell it when an element may be available.
 The second is the *pop*: an ordinary request that takes the element. The client's timeout can end
@@ -68,7 +68,10 @@ class ProxyBlockedClients:
             # sent to another server after a failover, ``$`` would stand for a later entry there,
             # and the entries in between would be missed.
             on_last_ids = partial(self._resolve_last_ids, waiter)
-            waiter.pop = self._pops.submit(pack(reads, reads=True), lambda _: None, on_last_ids)
+            read_pipeline = pack(reads, reads=True)
+            waiter.pop = self._pops.submit(
+                read_pipeline, record_outcome=lambda _: None, on_outcome=on_last_ids
+            )
         else:
             self._wait(waiter)
 
@@ -89,6 +92,7 @@ class ProxyBlockedClients:
         if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
             waiter.command = resolve_last_ids(waiter.command, outcome.result)
             stream_count = sum(not isinstance(result, Failure) for result in outcome.result)
+            # Up to date: the server has applied all writes from before the wait began.
             waiter.is_up_to_date = stream_count == len(waiter.wait.keys)
             outcome = Chosen(link=outcome.link, result=None)
         self._on_pop_outcome(waiter, outcome)
@@ -122,7 +126,10 @@ class ProxyBlockedClients:
 
     def _complete(self, waiter: BlockedClient, outcome: Outcome) -> None:
         self.remove(waiter)
-        waiter.on_outcome(None if _is_nil(outcome) else outcome)
+        if _is_nil(outcome):
+            waiter.on_outcome(None)
+        else:
+            waiter.on_outcome(outcome)
 
 
 def _is_nil(outcome: Outcome) -> bool:

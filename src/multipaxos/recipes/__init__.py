@@ -1,5 +1,7 @@
 """
-Coordination recipes on a store (a connected client): locks, elections, queues, settings and more.
+Coordination recipes like those of ZooKeeper's client kazoo: locks, elections, queues and more.
+
+Each takes a store (a connected client). As in kazoo, a ``Party`` tracks the members of a group.
 
 Reading order:
 

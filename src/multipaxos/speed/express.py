@@ -65,29 +65,29 @@ from multipaxos.strategies.upgrade import Upgrading
 K = TypeVar("K")
 
 COMPATIBLE_HOOKS = frozenset({"ask_around", "choose_quorums", "first_rules", "roles"})
-"""Hooks that another strategy may extend: the fast path either calls them or never needs them."""
+"""Methods that another strategy may override: the fast path calls them, or never needs them."""
 _RESOLVED = Event(kind=EventKind.RESOLVED, template="a link is decided", details={})
 
 
 class Express(
-    Expiring,
-    Recovering,
+    Expiring,  # Removes expired keys.
+    Recovering,  # Forced recovery after quorum loss.
     Upgrading,
-    MeetingStrangers,
+    MeetingStrangers,  # Discovers unknown members.
     Rejoining,
     LocalReads,
     HandingOver,
     MasterLease,
-    Detouring,
+    Detouring,  # Relays requests to an unreachable master through peers.
     Forwarding,
     LeaseRespect,
-    Replaying,
+    Replaying,  # Catches a peer up with recent links.
     ChunkedSnapshots,
-    Comparison,
-    Synchronization,
-    Resolving,
+    Comparison,  # Compares checksums of the state.
+    Synchronization,  # Reports this server's position in the chain, in Sync messages.
+    Resolving,  # Retransmits, and retries lost rounds.
     Batching,
-    PlainFallback,
+    PlainFallback,  # Stays compatible with peers that run textbook Paxos.
     DistinguishedLearner,
     GroupCommit,
 ):
@@ -99,6 +99,7 @@ class Express(
     which the fast path closes only while a link is proposed early (before its turn).
     """
 
+    # Not part of textbook ("plain") Paxos, and model-checked ("explored") only on request.
     strategy = Strategy("express", is_plain=False, for_masters=True, is_explored=False)
 
     events_are_only_counted = False
@@ -199,6 +200,7 @@ class Express(
         """Return the master's proposal id if this server is idle or in an ordinary link."""
         master = self.master
         paxos = self.paxos
+        # Pipelined proposals or votes are in flight, or a link is being applied in the background.
         is_busy = self.window or self.early_votes or self._applying
         if master is None or is_busy or not self.is_steady():
             return None
@@ -345,6 +347,7 @@ class Express(
 
     @override
     def take_save(self) -> Save | None:
+        # Reads must wait for a save on which a decision may depend.
         self.save_decides = self.has_unsaved_vote
         return super().take_save()
 
@@ -370,12 +373,13 @@ class Express(
 
         While the lease runs, only this server's links are chosen, so the newest state is its own,
         or the one after the link in flight. A key that this link does not name is the same in both
-        (Linearizable, I11).
+        (Linearizable).
         """
         machine = self.machine
         reads = {
             key: command
             for key, command in commands.items()
+            # Some reads must go through the chain ("take a link"), which records their time.
             if machine.is_read(command) and not self.takes_link(command)
         }
         if not (reads and self._holds_lease() and (self._fast_path_id or self.is_steady())):
@@ -413,7 +417,7 @@ class Express(
         """Do what ``propose_next`` does at a steady master, or else leave the fast path."""
         proposal_id = self._fast_path_id
         if self.is_proposing:
-            is_ordinary = not self.has_open_window
+            is_ordinary = not self.has_open_window  # An open window means that pipelining is on.
         else:
             is_ordinary = _are_ordinary_updates(self.queue.values())
         if proposal_id is None or not is_ordinary:
@@ -427,6 +431,7 @@ class Express(
         assert self.is_untouched, "OneValuePerNumber: the master's number is used once"
         elapsed = self.record_proposal_time(after=())
         updates = self.next_batch(self.queue.values())
+        # With pipelining, each link gets a random id, its tag.
         tag = self.draw_tag() if self.has_open_window else ""
         link = Updates(updates=updates, passed=elapsed if self.machine.keeps_time else 0, tag=tag)
         self.is_proposing = True
@@ -457,7 +462,7 @@ class Express(
         self.record_vote_time()
         accepted = self.paxos.receive_accept(accept)
         assert isinstance(accepted, Accepted), "PromiseKept: nothing was promised here"
-        if self.is_watched and not self.events_are_only_counted:
+        if self.is_watched and not self.events_are_only_counted:  # Somebody reads the trace.
             self._trace_vote(accept, accepted)
         self._finish_outbox = self._save_vote
         self._may_stay_on_fast_path = False
@@ -476,7 +481,7 @@ class Express(
         self._learn(proposal_id)
         self._finish_outbox = self.save_later
         self.is_proposing = False
-        self.end_update_priority()
+        self.end_update_priority()  # A bid may go ahead of queued updates again.
         waiting = self.pop_waiting_peers(link)
         if self.pending_reads:
             self.answer_due_reads()
@@ -546,7 +551,7 @@ def _is_ordinary_link(link: Link | None) -> bool:
 
 
 def _are_ordinary_updates(queued: Iterable[Update]) -> bool:
-    """Return whether the *queued* updates can be proposed as they are, in an ordinary link."""
+    """Return whether no *queued* update reconfigures, runs a Lua script, or has WATCHed keys."""
     return has_no_reconfiguration(queued) and not needs_evaluation(queued)
 
 

@@ -33,7 +33,7 @@ class LeaseRespect(BaseReplicatedValue):
     A lease ends at slightly different times on different servers, so a Prepare may arrive a few
     milliseconds before this server may answer. It is kept until then.
 
-    Invariant (OneReader, I10): while a master trusts its lease, no quorum votes for another server.
+    Invariant (OneReader): while a master trusts its lease, no quorum votes for another server.
     """
 
     strategy = Strategy("lease", is_removable=False)
@@ -49,6 +49,7 @@ class LeaseRespect(BaseReplicatedValue):
 
     @override
     def joined(self) -> None:
+        # Called once this server has the chain's state, and starts to work.
         self._respect_current_master()
         super().joined()
 
@@ -85,6 +86,7 @@ class LeaseRespect(BaseReplicatedValue):
 
     @override
     def charter_changed(self) -> None:
+        # The charter is the replicated record of the members and their shared settings.
         super().charter_changed()
         if self.respects_lease and self.master is None:
             # The membership change removed the master, which gave up its lease before proposing it.
@@ -98,6 +100,7 @@ class LeaseRespect(BaseReplicatedValue):
 
     @override
     def voted_early(self, link: Link) -> None:
+        # An early vote is a pipelined vote, for a link after the current one.
         super().voted_early(link)
         self._extend_lease_on_vote(link)
 

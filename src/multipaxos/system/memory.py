@@ -72,7 +72,7 @@ def check_memory_to_decode(text: bytes) -> None:
 def count_strings(text: bytes) -> int:
     """Return about how many strings precede a comma in the JSON *text*, whatever they hold."""
     count = 0
-    for chunk in chunks_with_quotes(text):
+    for chunk in chunks_with_quotes(text):  # Slices that together hold all quotation marks.
         count += chunk.count(b'",')
         if b"\\" in chunk:
             # Once escaped backslashes are removed, a backslash before a quote always escapes it.

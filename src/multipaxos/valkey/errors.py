@@ -6,6 +6,7 @@ HOW_TO_FREE_SPACE = (
     "delete keys, or raise the quota with 'multipaxos rules set quota_mib', and give each server "
     "four times as much memory"
 )
+"""The quota limits the size of the cluster's data. It is a replicated setting, or "rule"."""
 
 
 class KeeperError(MultipaxosError):
@@ -36,4 +37,4 @@ class FormatError(MultipaxosError):
 
 
 class ForeignHeadError(FormatError):
-    """Another program has written the key that should hold the log's head record."""
+    """Another program has written the key of the head record, which lists the committed chunks."""

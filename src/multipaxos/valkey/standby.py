@@ -1,7 +1,8 @@
 """
 The standby role of a keeper (Valkey's sidecar): applies the replicated log to its Valkey.
 
-The standby polls the log's head record, and takes over when the primary stops updating it.
+The standby polls the log's head record, which says how much of the log is committed. It takes over
+when the primary stops updating that record.
 """
 
 import asyncio
@@ -72,7 +73,9 @@ class Standby:
                 if not self.is_ready:
                     on_ready(head)
                 self.is_ready = True
+                # A primary from before the log was restored or deleted may still have a lease.
                 if is_primary_gone and self._monitor.are_old_leases_over:
+                    # In protected mode, Valkey admits only local clients.
                     primary = replace(candidate, is_protected=await self.valkey.is_protected())
                     with suppress(FencedError):
                         return await Term.begin(self.stored_log, head, primary)

@@ -22,7 +22,7 @@ FORMAT = 1
 CHUNK_BYTES = 256 * 1024
 """The maximum size of a chunk. An append may have to wait for one snapshot chunk to be written."""
 KEY_COST_BYTES = 200
-"""What a key counts towards the quota beyond its data, roughly."""
+"""Roughly what a key counts towards the cluster's storage quota, beyond its data."""
 TERM_LENGTH = 16
 """A term's id has this many hexadecimal digits."""
 NO_TERM = "0" * TERM_LENGTH
@@ -31,6 +31,7 @@ EMPTY_RDB = b"REDIS0009\xff" + bytes(8)
 FAILOVER_SECONDS = 2.0
 """A standby takes over only when the head has not changed for this long. Leases rely on that."""
 REPORTS_MAX = 16
+"""The number of keys in which keepers can publish their status."""
 QUOTA_FRACTION = 0.45
 """The fraction of the quota that a snapshot and its log may take."""
 QUOTA_FRACTION_MAX = 0.7
@@ -162,7 +163,7 @@ class LogChunk(NamedTuple):
 
 
 class KeeperReport(Struct, frozen=True, kw_only=True):
-    """The status that a keeper publishes every second, for ``status`` and for the primary."""
+    """What a keeper publishes every second, for ``multipaxos status`` and for the primary."""
 
     address: str
     is_primary: bool = False
@@ -209,6 +210,7 @@ class StorageKeys:
         self.ballast = self.prefix + b"spare"
         """Filler that is shrunk to free space when the cluster is full."""
         self.deletion_notice = self.prefix + b"erased"
+        """Says that the data was deleted by accident, and names the file with the newest copy."""
         self.reports = [b"%bkeeper/%d" % (self.prefix, slot) for slot in range(REPORTS_MAX)]
 
     def log_chunk(self, number: int) -> bytes:
@@ -228,7 +230,8 @@ class _Versioned(Struct):
 
 def quota_cost(size: int, *, keys: int) -> int:
     """Return what *size* bytes in some *keys* count towards the quota, if the bytes are binary."""
-    return size * 4 // 3 + keys * KEY_COST_BYTES
+    base64_bytes = size * 4 // 3
+    return base64_bytes + keys * KEY_COST_BYTES
 
 
 def snapshot_quota_cost(size: int) -> int:

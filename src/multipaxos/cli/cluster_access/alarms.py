@@ -87,6 +87,7 @@ def quorum_health(responses: StatusResponses) -> QuorumHealth | None:
 def lost_majority_advice(responses: StatusResponses) -> str:
     """Return advice for a cluster in which too few voters take part."""
     statuses = successful_statuses(responses).values()
+    # These voters have lost their saved state, and so cannot vote.
     lost_voters = {uid for status in statuses for uid in status.get("lost_votes", ())}
     if not lost_voters:
         return LOST_MAJORITY_ADVICE
@@ -103,6 +104,7 @@ def is_refusal(answer: object) -> bool:
     """Return whether *answer* is an error from a running server, such as a wrong password."""
     if isinstance(answer, NotReachableError):
         return answer.is_about_tls
+    # OtherServerError means that a server other than the expected one has answered.
     return isinstance(answer, ClientError) and not isinstance(answer, OtherServerError)
 
 
@@ -142,6 +144,7 @@ def describe_split_brain(responses: StatusResponses) -> str:
     problems = []
     if len(groups) > 1:
         problems.append(f"the servers are on different chains: {'; '.join(groups)}")
+    # A restore from backup, or a forced recovery after quorum loss, has replaced their chain.
     obsolete = [uid for uid, status in voting.items() if "given_up_for" in status]
     if obsolete:
         names = format_names(obsolete)
@@ -200,7 +203,7 @@ def _broken_routes(responses: StatusResponses) -> Iterator[str]:
 
 
 def _differing_users(responses: StatusResponses) -> str:
-    """Describe which servers have which users file; empty if all have the same."""
+    """Describe which servers have which users (ACL) file; empty if all have the same."""
     digests = {
         uid: status.get("users") or "none"
         for uid, status in successful_statuses(responses).items()

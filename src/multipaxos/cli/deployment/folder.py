@@ -4,8 +4,11 @@ The deployment folder, which ``multipaxos setup`` creates and ``multipaxos insta
 It holds the operator's source files, and the files for each host that are generated from them. The
 source files are those at its top level, those in ``clients``, and each server's certificate.
 
-A restore or a recovery starts a successor chain. The origin is the first part of a chain id, which
-a chain shares with all its successors.
+A host runs a server, our Redis proxy, or a Valkey whose data the cluster stores. The list of
+``proxies`` includes the Valkeys.
+
+A restore from backup, or a forced recovery after quorum loss, starts a successor chain. The origin
+is the first part of a chain id, which a chain shares with all its successors.
 """
 
 import os
@@ -50,7 +53,9 @@ from multipaxos.text_file import text_reader
 
 CONFIG_LENGTH_MAX = 2**20
 CHAIN_FILE = chain_record.chain_file_path(Path(file_contents.CONFIG)).name
+"""Names the newest successor chain."""
 CHAINS_FILE = chain_record.chain_list_path(Path(CHAIN_FILE)).name
+"""Lists successor chains with their servers' addresses."""
 FORMER_SERVERS_FILE = former_servers.former_path(Path(file_contents.CONFIG)).name
 ORIGIN_FILE = "cluster.origin"
 
@@ -111,7 +116,8 @@ class Deployment:
                 continue
             if GENERATED_HEADER not in _read_config_text(path):
                 servers = load_config(path, reads_password=False).servers
-                deployment.add_servers({uid: servers[uid]} if uid in servers else {})
+                added = {uid: servers[uid]} if uid in servers else {}
+                deployment.add_servers(added)
         return deployment
 
     @property
@@ -252,7 +258,8 @@ class Deployment:
         if ca is None or ca.parent != self.folder:
             return None
         for uid in uids or config.servers:
-            folder = self.folder / (kubernetes.PODS if self.is_for_kubernetes else uid)
+            folder_name = kubernetes.PODS if self.is_for_kubernetes else uid
+            folder = self.folder / folder_name
             certificate, key = (folder / name for name in file_contents.CERTIFICATE)
             host = config.server(uid).client.host.removesuffix(".")
             if why := why_untrusted(certificate, key, ca=ca, host=host):

@@ -55,7 +55,8 @@ def run_prompt(interpreter: Interpreter) -> None:
 def _print_banner(interpreter: Interpreter) -> str:
     """Print which cluster the shell talks to; return the name for the prompt."""
     try:
-        status = interpreter.store.status()
+        client = interpreter.store
+        status = client.status()
     except ClientError:
         return "multipaxos"
     cluster = printable(str(status["cluster"]))

@@ -1,5 +1,5 @@
 """
-``store.atomic``: runs a function as an optimistic transaction, using reads and conditional writes.
+The client's ``atomic``: runs a function as an optimistic transaction, with a conditional write.
 
 A call of such an atomic function consists of one or more attempts. All values that an attempt sees
 come from one atomic read, its snapshot, which is made after the call began. The commit requires

@@ -1,10 +1,10 @@
 """
 Applies the validation of pydantic's dataclasses and constraints, which msgspec would skip.
 
-If the value type of a ``ReplicatedDict`` has such validation itself, pydantic reads and writes the
-whole value. If it is only in the fields of a plain class, msgspec decodes the value, and pydantic
-then checks those fields. pydantic could not decode that value, since it does not know all classes,
-and its JSON differs: for bytes, for example.
+The client's ``ReplicatedDict`` stores typed values as JSON. If the value type has such validation
+itself, pydantic reads and writes the whole value. If it is only in the fields of a plain class,
+msgspec decodes the value, and pydantic then checks those fields. pydantic could not decode that
+value, since it does not know all classes, and its JSON differs: for bytes, for example.
 
 So msgspec has already parsed what pydantic checks. ``Annotated`` metadata that describes an
 encoding is skipped, and so is a validator of raw input that cannot take the parsed value.
@@ -82,13 +82,19 @@ class FieldValidator:
                 annotations += self._field_types(annotation).values()
 
     def validate(self, annotation: Any, value: Any, bindings: TypeBindings) -> Any:
-        """Validate and return *value*, which msgspec decoded as *annotation*. Raises ValueError."""
+        """
+        Validate and return *value*, which msgspec decoded as *annotation*. Raises ValueError.
+
+        *bindings* maps type variables to their types.
+        """
         origin = get_origin(annotation) or annotation
         arguments = get_args(annotation)
-        bound = [
-            unwrap_type(argument, bindings) if isinstance(argument, TypeVar) else argument
-            for argument in arguments
-        ]
+        bound = []
+        for argument in arguments:
+            if isinstance(argument, TypeVar):
+                bound.append(unwrap_type(argument, bindings))
+            else:
+                bound.append(argument)
         parameters = () if origin is UnionType else getattr(origin, "__parameters__", ())
         bindings = {**bindings, **dict(zip(parameters, bound, strict=False))}
         if (unwrapped := unwrap_type(annotation, bindings)) is not annotation:
@@ -242,10 +248,12 @@ def _fill_defaults(record: Any) -> Any:
 def _constraint_adapter(annotation: Any, skipped: frozenset[str]) -> Any:
     """Return an adapter for the metadata of *annotation*, except for the *skipped* classes."""
     # Of a Field(), only the constraints matter here. pydantic would warn about an alias.
-    metadata = [
-        getattr(item, "metadata", ()) if _is_field_info(item) else [item]
-        for item in annotation.__metadata__
-    ]
+    metadata: list[Any] = []
+    for item in annotation.__metadata__:
+        if _is_field_info(item):
+            metadata.append(getattr(item, "metadata", ()))
+        else:
+            metadata.append([item])
     shallow_type = _shallow_type(annotation)
     if shallow_type in (Any, Any | None):
         skipped |= {"Strict", "InstanceOf"}  # msgspec has already checked the class.

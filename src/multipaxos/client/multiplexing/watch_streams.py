@@ -97,6 +97,7 @@ class WatchStream:
         self.recent_changes: deque[tuple[WatchPosition, Change]] = deque()
         self.is_interrupted = False
         """Whether the connection was closed. If so, the stream is restarted before it is read."""
+        # A session sends requests, with failover. Closing the pool closes its tracked sessions.
         self.session = self.pool.new_tracked_session()
         self.watcher = FailoverWatcher(
             self.session, self.pool.new_untracked_session(), target, position
@@ -239,7 +240,8 @@ class Subscription:
         is_key = prefix is None and key is not None
         exact_key = string if is_key else None
         self.target = WatchTarget(exact_key, string, isinstance(key_or_prefix, bytes))
-        # The rewind count orders positions across restores, after which link numbers may be lower.
+        # The rewind count orders positions across restores from backup, after which link numbers
+        # may be lower. END_OF_LINK is an index beyond all changes within the link.
         self.position = WatchPosition(pool.servers.progress.rewind_count, link, END_OF_LINK)
         """
         The log position up to which all changes have been received. Some of them may still be

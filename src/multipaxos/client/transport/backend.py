@@ -71,7 +71,8 @@ class IOBackend(ABC):
     """
     A connection to one server at a time, with a clock.
 
-    The function *clock* returns the current time; all deadlines refer to that clock.
+    The function *clock* returns the current time, by default in seconds since the machine booted.
+    All deadlines refer to that clock.
 
     Only one caller may use a backend at a time. Any thread or task may close the backend, which
     interrupts that caller.

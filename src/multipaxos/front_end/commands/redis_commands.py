@@ -115,7 +115,8 @@ def parse_select_argument(argument: bytes, config: CommandConfig, rights: Rights
 
 
 def _databases(config: CommandConfig) -> range:
-    return DATABASES if supports_databases(config.machine) else range(1)
+    state_machine = config.machine
+    return DATABASES if supports_databases(state_machine) else range(1)
 
 
 # ----------------------------------------------------------------------------------- authentication
@@ -244,11 +245,12 @@ def _client_setinfo(request: CommandRequest) -> Action:
 @COMMANDS.register("CONFIG GET parameter [parameter ...]", needs=ANY_USER)
 def _config_get(request: CommandRequest) -> Action:
     patterns = [*map(decode_truncated, request.arguments)]
+    # The cost is an estimate of the processor time for compiling the glob patterns.
     if sum(map(cost_to_compile, map(as_latin1, patterns))) > QUICK_COST_MAX:
         raise InvalidCommandError(
             "REFUSED these patterns would take too long to compile: send fewer"
         )
-    # Only a server knows maxmemory. So return a LocalCommand, which a proxy forwards to a server.
+    # Only a server knows maxmemory. So return a LocalCommand, which our Redis proxy forwards.
     if _matches_any("maxmemory", patterns):
         return local_command(request)
     return config_reply(patterns, request.config, request.client_state)

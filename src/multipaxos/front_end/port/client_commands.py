@@ -1,4 +1,8 @@
-"""Implements CLIENT LIST, INFO and KILL, for the connections of the local server or proxy."""
+"""
+Implements CLIENT LIST, INFO and KILL, in a server or in our Redis proxy.
+
+*port* is the state that all connections to this process's client port share.
+"""
 
 from collections.abc import Callable, Sequence
 from operator import attrgetter
@@ -33,6 +37,7 @@ def list_clients(port: PortContext, arguments: Sequence[str]) -> str:
         case [_, *_]:
             raise InvalidCommandError(SYNTAX_ERROR)
         case _:
+            # Proxies report to the server those of their clients that have set a name.
             for by_id in port.named_proxy_clients.values():
                 proxy_clients += by_id.values()
     activity = {
@@ -55,13 +60,14 @@ def describe_client(port: PortContext, client_state: ConnectionState) -> str:
 
 def client_line(client_state: ConnectionState, **extra_fields: object) -> str:
     """Return a connection's line for CLIENT LIST."""
+    flags = "P" if client_state.subscription_count else "N"  # Pub/Sub, or no flag.
     fields = {
         "id": client_state.connection_id,
         "addr": client_state.peer_address,
         "laddr": client_state.local_address,
         "name": client_state.name,
         **extra_fields,
-        "flags": "P" if client_state.subscription_count else "N",
+        "flags": flags,
         "db": client_state.database,
         "sub": client_state.channel_count,
         "psub": client_state.pattern_count,
@@ -123,4 +129,9 @@ def _parse_filter(name: str, value: str, client_state: ConnectionState) -> Filte
 def _type_filter(kind: str) -> Filter:
     if kind not in ("normal", "pubsub", "master", "replica", "slave"):
         raise InvalidCommandError(f"ERR Unknown client type '{kind}'")
-    return lambda client: kind == ("pubsub" if client.subscription_count else "normal")
+
+    def has_type(client: ConnectionState) -> bool:
+        client_type = "pubsub" if client.subscription_count else "normal"
+        return kind == client_type
+
+    return has_type

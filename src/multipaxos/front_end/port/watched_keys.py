@@ -1,5 +1,5 @@
 """
-The part of WATCH that runs at the server or proxy to which the client is connected.
+The part of WATCH that runs where the client is connected: at a server, or at our Redis proxy.
 
 WATCH saves the number of the newest link. The transaction runs only if no later link has written a
 watched key: see :mod:`multipaxos.chain.watches`.
@@ -35,6 +35,7 @@ def watch_keys(submitter: RequestSubmitter, action: WatchKeys) -> None:
     """
     client_state = submitter.request_input.client_state
     back_end = submitter.port.back_end
+    # A stored ("qualified") key includes the number of its database.
     stored_keys = [key for key in dict.fromkeys(action.keys) if key not in client_state.watched]
     keys = [key for _database, key in map(split_qualified_key, stored_keys)]
     read = append_database((_read_command_name(back_end.machine), *keys), client_state.database)
@@ -65,7 +66,7 @@ def watch_keys(submitter: RequestSubmitter, action: WatchKeys) -> None:
     if stored_keys:
         submitter.submit(read, build_reply)
     else:
-        submitter.on_reply(resp.OK, None)
+        submitter.on_reply(resp.OK, None)  # There is no result from the state machine.
 
 
 def _read_command_name(machine: StateMachine) -> str:
@@ -80,7 +81,12 @@ def _unchanged_conditions(read: Command, result: Result) -> Sequence[Command]:
     """Return transaction conditions which say that the command *read* still gives *result*."""
     if read[0] != "MGET" or not isinstance(result, tuple):
         return [pipelines.expect(read, result)]
-    values = (value if isinstance(value, str) else None for value in result)
+    values: list[str | None] = []
+    for value in result:
+        if isinstance(value, str):
+            values.append(value)
+        else:
+            values.append(None)
     return [*map(pipelines.expect_value, read[1:], values)]
 
 

@@ -4,7 +4,12 @@ Tests a user's server, written in any language, under faults, through Maelstrom'
 The harness reuses the simulator's network, faults and linearizability checker. Nodes run either in
 real time, as in Maelstrom, or in lockstep: one event at a time, in virtual time, reproducibly.
 
-Reading order: protocol, process, reaper; steps, cluster, lockstep, real_time, services; scheduler,
-workload, consensus, key_value, anomaly; nemesis, leader_nemesis; run, shrink, campaign;
-run_diagram, causes.
+Reading order:
+
+- Running a node: protocol, process, reaper (kills leftover processes).
+- Running a cluster: steps, cluster, lockstep, real_time, services (Maelstrom's built-in services).
+- Workloads and their checks: scheduler, workload, consensus, key_value, anomaly.
+- Faults: nemesis, leader_nemesis.
+- Tests: run, shrink (minimizes a failing run), campaign (a series of runs).
+- Explaining a failure: run_diagram, causes.
 """

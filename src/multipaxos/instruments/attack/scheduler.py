@@ -1,5 +1,5 @@
 """
-Schedules the deliveries and timers of a ``multipaxos attack`` test run on the simulated network.
+Schedules deliveries and timers for ``multipaxos attack``, which tests a user's server under faults.
 
 It serves both modes: real time, and lockstep (one event at a time, in virtual time).
 """
@@ -34,7 +34,7 @@ class Scheduler:
         self.network = SimulatedNetwork[Packet](
             self.time,
             seed=seed,
-            weather=model,
+            weather=model,  # The network conditions, such as delay and loss.
             deliver=self._arrive,
             postal=self,  # The observer whose dropped() and duplicated() the network calls.
         )
@@ -65,8 +65,8 @@ class Scheduler:
         if packet.message.src in self.cluster.nodes:
             self.network.send(packet)
         else:
-            # A service's reply, or a client's request that a node passes on. As in Maelstrom,
-            # neither may arrive twice, so use carry(), which never duplicates.
+            # A reply from one of Maelstrom's built-in services, or a client's request that a node
+            # passes on. Neither may arrive twice, so use carry(), which never duplicates.
             self.network.carry(packet)
 
     def dropped(self, envelope: Packet, reason: str) -> None:  # noqa: ARG002 - the network's call

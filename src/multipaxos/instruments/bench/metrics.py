@@ -14,10 +14,10 @@ REPLY_SECONDS_MAX = 10.0
 Counts: TypeAlias = Counter[str]
 """The servers' counters by their names in COUNTER_NAMES, since startup or over an interval."""
 COUNTER_NAMES = {
-    ("multipaxos_requests_total", "chosen"): "answers",
-    ("multipaxos_save_seconds_count", None): "saves",
+    ("multipaxos_requests_total", "chosen"): "answers",  # Client requests that succeeded.
+    ("multipaxos_save_seconds_count", None): "saves",  # Writes of a server's state to disk.
     ("multipaxos_messages_sent_total", None): "messages",
-    ("multipaxos_links_resolved_total", None): "links",
+    ("multipaxos_links_resolved_total", None): "links",  # Decided log entries.
 }
 """The benchmark's name for each counter, by the sample's name and its ``outcome`` label."""
 

@@ -4,9 +4,8 @@ Deliberate bugs in group commit: servers send too soon, or save to disk too late
 Proposal number 1 is reserved for the master, and skips phase 1. A bid is a proposal to become
 master, a life is one run of a server's process, and ``wish`` is the proposer's own value.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it ("variety": swarm
-seed; "founded": already bootstrapped). *bounds* limits the explorer, our model checker ("firings":
-timer expirations). *shortest* gives, per invariant, the shortest counterexample's steps and the
+Each decorator registers a bug. *plan* holds simulator arguments that expose it, and *bounds* limits
+the model checker. *shortest* gives, per invariant, the shortest counterexample's steps and the
 states searched. ONE_READER means that at most one server relies on a lease. Class docstrings are
 shown to users; "Met" says where the mistake occurs in practice.
 """
@@ -73,9 +72,17 @@ class PreparesBeforeSaving(SpeedHooks):
 @bug(
     "vote-left-behind",
     breaks=(RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT),
-    master=True,
-    plan={"variety": 18, "faults": "cruel", "founded": True, "rate": 15.0, "seconds": 8.0},
+    master=True,  # The servers elect a master.
+    plan={
+        "variety": 18,  # The seed of a random configuration, as in swarm testing.
+        "faults": "cruel",  # The highest fault level.
+        "founded": True,  # The cluster is already bootstrapped.
+        "rate": 15.0,  # Client requests per second.
+        "seconds": 8.0,
+    },
+    # "firings" counts timer expirations, and "elected" starts with a master in place.
     bounds={"writes": 1, "crashes": 1, "firings": 0, "elected": 1},
+    # The model checker omits this optimization (a distinguished learner), which would hide the bug.
     unexplored=("brevity",),
     shortest={RESOLVED_MEANS_CHOSEN: (4, 452)},
 )
@@ -192,7 +199,7 @@ class TakesItsValueForDecided(BaseReplicatedValue):
 
     @override
     def take_hint(self, envelope: Envelope) -> None:
-        """Resolve with what was accepted here, without super()'s check of its number."""
+        """Take the accepted value as decided, ignoring the number piggybacked on *envelope*."""
         acceptor = self.paxos.state
         if envelope.instance == self.instance + 1 and acceptor.accepted_id > LOWEST:
             resolution = Resolution(

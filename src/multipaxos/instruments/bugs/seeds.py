@@ -1,4 +1,8 @@
-"""The simulator's first seed for each deliberate bug that few runs show, or few show clearly."""
+"""
+The seed that the simulator tries first, for each deliberate bug that few runs show clearly.
+
+The keys are the names for the option ``--bug``. This package's other modules describe each bug.
+"""
 
 FIRST_SEEDS = {
     "age-of-newest-try": 6,

@@ -1,4 +1,4 @@
-"""The servers of ``multipaxos demo``: real processes that its steps query, kill and restart."""
+"""The servers of the guided tour ``multipaxos demo``, which its steps query, kill and restart."""
 
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -86,7 +86,7 @@ class DemoCluster(LocalCluster):
         self.wait_for(lambda: (status := self.status(uid)) and condition(status), failure_message)
 
     def check_reads(self, value: str, uids: Iterable[str] = UIDS) -> None:
-        """Fail the step unless all of *uids* read *value*."""
+        """Fail the step unless all of *uids* read *value*. The demo has one value and no keys."""
         results = {uid: self.execute(uid, "GET").result for uid in uids}
         verify(set(results.values()) == {value}, f'not all servers read "{value}": {results}')
 
@@ -110,6 +110,7 @@ class DemoCluster(LocalCluster):
         self.wait_for(
             lambda: bool(self.output_matching(uid, decided)), f"{uid} did not learn link {link}"
         )
+        # Omit the Sync messages, with which servers tell each other how far they are in the chain.
         lines = [
             line for line in self.output_matching(uid, f"link {link} ") if "Sync" not in line.plain
         ]

@@ -46,6 +46,7 @@ def draw_violation(
     def draw(scene: Scene) -> list[Text]:
         return [*draw_with_legend(collapse(scene), width=width).split("\n")]
 
+    # Each `collapse` replaces a series of uninformative steps with one line.
     full_scene = stage(events)
     scene = _keep_relevant_links(full_scene, plan, violation)
     scene = _add_violating_step(scene, full_scene, violation)
@@ -74,8 +75,8 @@ def _keep_relevant_links(scene: Scene, plan: RunPlan, violation: InvariantViolat
     if violation.first_link is not None:
         return outline_before_link(scene, violation.first_link)
     if violation.name in (ONE_CHAIN, HARMLESS_COPY, NEWEST_USERS):
-        # These concern no particular link, but diverging chains, a restored copy of the cluster,
-        # and the distribution of the users file.
+        # These concern no particular link, but (in this order) diverging chains, a clone of the
+        # cluster made from a backup, and the distribution of the users (ACL) file.
         return outline_before_link(scene, None)
     if violation.name == LINEARIZABLE:
         return scene
@@ -94,6 +95,7 @@ def _add_violating_step(scene: Scene, full_scene: Scene, violation: InvariantVio
     steps = [step for step in scene.steps if step is not violation_step]
     last_instant = [step for step in full_scene.steps if step.seconds == violation_step.seconds]
     arrived = [s for s in last_instant if isinstance(s, Arrow) and s.tip is ArrowTip.ARRIVES]
+    # A routine step is background traffic, such as a lease renewal.
     steps += [step for step in arrived[-1:] if step not in steps and not step.routine]
     steps.sort(key=lambda step: step.place)  # By position in the trace.
     if server := violation.server:
@@ -112,6 +114,7 @@ def _add_violating_step(scene: Scene, full_scene: Scene, violation: InvariantVio
 
 def _is_within_a_link(plan: RunPlan, violation: InvariantViolation) -> bool:
     """Return whether other links are irrelevant. They matter if they grant a lease or a vote."""
+    # STEPS_ALLOWED: each step must conform to the formal specification.
     is_single_decree = violation.name in SINGLE_DECREE_INVARIANTS or (
         violation.name == STEPS_ALLOWED and not plan.master
     )

@@ -3,8 +3,9 @@ Space-time diagrams of a trace: a column for each server, time downwards, messag
 
 ``stage`` converts trace events to a ``Scene``, the content of a diagram, which the renderers draw.
 
-Reading order: matching, index, steps, scene_builder, selection; then the renderers: layout and
-text; mermaid; svg. ``trace_merge`` loads trace files.
+Reading order: matching (pairs each send with its ``Fate``, such as delivery or loss), index, steps,
+scene_builder, selection (filters and shortens a scene); then the renderers: layout and text;
+mermaid; svg. ``trace_merge`` loads trace files.
 """
 
 from typing import TYPE_CHECKING

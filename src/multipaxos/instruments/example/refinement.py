@@ -1,4 +1,4 @@
-"""Checks the teaching example's messages and saves against the specification, ``spec/rules.py``."""
+"""Checks the messages and saves of our teaching server against the spec, ``spec/rules.py``."""
 
 from bisect import bisect
 from collections.abc import Callable
@@ -21,6 +21,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 CLOCK_DRIFT_MAX = 0.05
 """A clock may run this much faster or slower than true time."""
 MICROSECONDS = range(3600 * 10**6)
+"""The lease durations that are searched: up to an hour."""
 
 
 class BrokenRule(BaseException):
@@ -28,7 +29,7 @@ class BrokenRule(BaseException):
 
 
 def require(rule: str, condition: object, explanation: str) -> None:
-    """Raise BrokenRule unless *condition* holds. This is for rules that the proof leaves out."""
+    """Raise BrokenRule unless *condition* holds. This is for rules that the specification omits."""
     if not condition:
         raise BrokenRule(f'The rule "{rule}" is broken: {explanation}.')
 
@@ -68,6 +69,7 @@ class ExampleRefinementChecker(RefinementChecker):
             super().require(rule, condition)
         except InvariantViolation as violation:
             explanation = f"In link {violation.link}, {violation.explanation}."
+            # The rules that voters wait for a lease to end, and that a master trusts it no longer.
             if rule in ("wait-out-lease", "lease-runs"):
                 explanation += (
                     f" With no faults, your master trusts a lease for {self.trusted_seconds:.2f} s"
@@ -77,8 +79,9 @@ class ExampleRefinementChecker(RefinementChecker):
 
     @override
     def init_link_node(self, node: LinkNode, proposer: rules.Server) -> None:
+        # A node is one proposed link in the specification's tree of possible chains.
         if node.content.master is None:
-            self.grant_lease(node, NO_MASTER, 0, 0)
+            self.grant_lease(node, NO_MASTER, lease_seconds=0, rate_error=0)
         else:
             # The lease expires when it would on the slowest possible master clock.
             process_run = self.server(node.content.master).run

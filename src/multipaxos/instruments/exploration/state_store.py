@@ -73,7 +73,7 @@ class StateStore(Generic[State, Action]):
         self.first_violation: tuple[InvariantViolation, int] | None = None
         self.missing = list(model.sometimes)
 
-    @collecting_seldom()
+    @collecting_seldom()  # Runs the garbage collector less often.
     def __call__(self, call: methodcaller) -> Any:
         """Run a method call that the coordinating process has sent."""
         return call(self)
@@ -101,17 +101,23 @@ class StateStore(Generic[State, Action]):
         for _ in range(min(count, len(self.level))):
             if self.first_violation is None:
                 self._expand_next(batches)
-        portable = self.model.portable
-        return [
-            pickle.dumps((portable(list(batch)), array("Q", batch.values()))) if batch else b""
-            for batch in batches
-        ]
+        to_picklable = self.model.portable
+        pickled = []
+        for batch in batches:
+            if batch:
+                pickled.append(
+                    pickle.dumps((to_picklable(list(batch)), array("Q", batch.values())))
+                )
+            else:
+                pickled.append(b"")
+        return pickled
 
     def receive(self, batches: Iterable[bytes]) -> StoreStatus:
         """Translate the states in *batches* into this process's form, and store any new state."""
         for batch in filter(None, batches):
             portable, parents = pickle.loads(batch)  # noqa: S301 - written by our own processes
-            self._add_new(zip(self.model.resident(portable), parents, strict=True))
+            local_states = self.model.resident(portable)
+            self._add_new(zip(local_states, parents, strict=True))
         return self.status()
 
     def status(self) -> StoreStatus:

@@ -71,7 +71,7 @@ def format_differing_states(first: State, second: State) -> tuple[str, str]:
 
 
 def format_upper_bound(proposal_id: ProposalID, noun: str) -> str:
-    """Describe the highest vote: ``no promise at all``, or ``no promise above 2.A``."""
+    """Describe the highest vote: ``no promise above 2.A`` (server A's proposal number 2)."""
     return f"no {noun} at all" if proposal_id == LOWEST else f"no {noun} above {proposal_id}"
 
 
@@ -85,7 +85,8 @@ def _format_with_request_ids(link: object) -> str:
 def _format_with_time(link: object) -> str:
     if not isinstance(link, Updates):
         return format_link(link)
-    seconds = link.passed / 1e6
+    elapsed_microseconds = link.passed
+    seconds = elapsed_microseconds / 1e6
     return f"{format_link(link)} with {seconds:.3f} s since the link before"
 
 

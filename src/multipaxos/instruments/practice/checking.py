@@ -109,25 +109,31 @@ def _assess(name: str, exercise: Exercise, solution: Solution, *, with_trace: bo
             raise
         failing_run = None
         attack_summaries = []
+    outcome = Outcome.RIGHT
+    if wrong or failing_run:
+        outcome = Outcome.WRONG
+    summary = join_with_and([pluralize(len(answers) + len(variations), "case"), *attack_summaries])
     assessment = Assessment(
-        outcome=Outcome.WRONG if wrong or failing_run else Outcome.RIGHT,
-        said=join_with_and([pluralize(len(answers) + len(variations), "case"), *attack_summaries]),
+        outcome=outcome,
+        said=summary,
         passed=sum(answer.is_right for answer in answers),
         cases=len(answers),
     )
     if failing_run is not None:
-        is_single_decree = exercise.mixin is None
+        is_single_decree = exercise.mixin is None  # Other solutions extend a multi-Paxos server.
         if is_single_decree:
             story = narrate_votes(failing_run.events)
         else:
             story = narrate_script(failing_run.commands)
+        script = _format_script(name, failing_run)
+        trace = _format_trace(failing_run) if with_trace else ""
         assessment = replace(
             assessment,
             said=failing_run.description,
             harm=failing_run.description,
             story="\n".join(story),
-            script=_format_script(name, failing_run),
-            trace=_format_trace(failing_run) if with_trace else "",
+            script=script,
+            trace=trace,
             hint=failing_run.hint,
         )
         if not wrong:
@@ -141,7 +147,7 @@ def _run_case(case: Case, solution: Solution) -> _CaseResult:
     with redirect_stdout(BoundedOutput()) as output:
         try:
             value = case.ask(solution)
-        except UnwrittenError:
+        except UnwrittenError:  # The solution still raises NotImplementedError.
             raise
         except SolutionError as error:
             value = error
@@ -188,8 +194,9 @@ def _error_assessment(name: str, exercise: Exercise, error: SolutionError) -> As
         with suppress(OSError, TextFileError, IndexError):
             source_lines = read_text(Path(f"{name}.py")).split("\n")
             lines[error.line] = source_lines[error.line - 1]
+    outcome = Outcome.UNWRITTEN if isinstance(error, UnwrittenError) else Outcome.FAILED
     return Assessment(
-        outcome=Outcome.UNWRITTEN if isinstance(error, UnwrittenError) else Outcome.FAILED,
+        outcome=outcome,
         said=_error_sentence(error),
         cases=len(exercise.cases),
         code=_format_numbered_lines(lines),

@@ -23,7 +23,8 @@ def describe_progress(folder: Path, name: str) -> str:
     if not path.is_file():
         return ""
     outcome, _, digest = _load_progress(folder).get(name, "").partition(" ")
-    if not digest or outcome == Outcome.UNWRITTEN:
+    is_still_a_stub = outcome == Outcome.UNWRITTEN
+    if not digest or is_still_a_stub:
         return "begun"
     is_same = digest == _digest(path.read_text(encoding="utf-8", errors="replace"))
     if outcome == Outcome.RIGHT:

@@ -104,7 +104,7 @@ class SimulatedCluster(Processes):
         if self.traced:
             server.trace.called(call.request_id, call.command)
         driver = server.driver
-        if server.requests is not None:
+        if server.requests is not None:  # This run uses a real server's request handling.
             server.gate.run(partial(server.requests.submit_call, call))
         elif driver is not None:
             server.gate.run(lambda: driver.submit(call.request_id, call.command, call.since))
@@ -187,7 +187,7 @@ class SimulatedCluster(Processes):
         server.disk.crash_point = cut
         server.disk.written_fraction = amount
         server.loses_power = power
-        server.note_outboxes()
+        server.note_outboxes()  # Observers must learn of an interrupted save that is on disk.
 
     def fail_next_save(self, uid: PeerID, *, amount: float = 0.5) -> None:
         """Make the next save of *uid* fail with an I/O error, after the fraction *amount*."""
@@ -232,7 +232,7 @@ class SimulatedCluster(Processes):
 
     def recover(self, uid: PeerID, chain_id: str = "") -> None:
         """
-        Force *uid* to start a new chain from its present state, as the only member.
+        Recover from quorum loss: force *uid* to start a new chain from its state, as sole member.
 
         Nothing happens if *uid* is down, or if it holds a chain other than *chain_id*, which
         defaults to the current chain.
@@ -262,6 +262,7 @@ class SimulatedCluster(Processes):
         """
         snapshot = state.snapshot
         first_link = first_link_after(state.instance, self._wall_microseconds())
+        # The charter is the replicated record of the members and the settings ("rules").
         assert snapshot.charter is not None, "a backup holds the chain's rules"
         replicated_settings = snapshot.charter.rules
         value = self.machine.upgraded_from(replicated_settings.machine_version, snapshot.value)
@@ -269,13 +270,17 @@ class SimulatedCluster(Processes):
             chain_id=state.chain_id,
             instance=first_link,
             sessions_max=replicated_settings.sessions_max,
+            # The client sessions, which deduplicate requests, are forgotten up to the first link.
             snapshot=Snapshot(value=value, forgotten_before=first_link, time=snapshot.time),
             is_copy=is_copy,
         )
         self.servers[uid].backup = backup
         predecessor = self.chains.lookup(uid, state.chain_id)
         branch = BranchPoint(predecessor=predecessor, instance=state.instance, at=self.time.now)
-        self.chains.expect_restore(backup, None if is_copy else branch)
+        if is_copy:
+            self.chains.expect_restore(backup, branch=None)
+        else:
+            self.chains.expect_restore(backup, branch)
 
     def _wall_microseconds(self) -> int:
         return EPOCH_MICROSECONDS + round(1e6 * self.time.now)

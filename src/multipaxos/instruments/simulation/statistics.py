@@ -61,14 +61,14 @@ _REFUSED = EventKind.REFUSED
 CRASHES = (
     FaultKind.CRASH,
     FaultKind.CRASH_IN_SAVE,
-    FaultKind.POWER_FAILURE,
+    FaultKind.POWER_FAILURE,  # Of one server.
     FaultKind.LOST_DISK,
-    FaultKind.POWER_CUT,
+    FaultKind.POWER_CUT,  # Of all servers.
 )
 """The kinds of fault that kill the process of one server, or the processes of all servers."""
 
 PARTITIONS = (FaultKind.PARTITION, FaultKind.ONE_WAY, FaultKind.BRIDGE)
-"""The faults that block messages between servers."""
+"""The faults that block messages between servers. In a bridge, both sides reach one server."""
 
 
 @dataclass(frozen=True)
@@ -170,6 +170,8 @@ class StatisticsCollector:
             CoverageEvent.FAILED_CONDITION: result.failed_conditions,
             CoverageEvent.LOCAL_READ: result.local_reads,
         }
+        disk_rollbacks = result.old_copies
+        rollback_violation = result.harm
         return Statistics(
             runs=1,
             # Log entry 0 may have been written to the disks before the run began. It then has the
@@ -183,10 +185,10 @@ class StatisticsCollector:
             wasted_rounds=rounds - winning_rounds,
             seconds=result.seconds,
             event_counts=self.event_counts + Counter(final_counts),
-            rollbacks_detected_early=result.old_copies.get("in time", 0),
-            rollbacks_detected_late=result.old_copies.get("late", 0),
-            rollbacks_undetected=result.old_copies.get("missed", 0),
-            rollback_violations=int(result.harm is not None),
+            rollbacks_detected_early=disk_rollbacks.get("in time", 0),
+            rollbacks_detected_late=disk_rollbacks.get("late", 0),
+            rollbacks_undetected=disk_rollbacks.get("missed", 0),
+            rollback_violations=int(rollback_violation is not None),
             possible_spec_steps=Counter({*result.could_take, *result.took}),
             taken_spec_steps=Counter(result.took),
             incomplete_spec_checks=int(result.stopped_early),

@@ -254,6 +254,7 @@ class ConsumerGroup(RecordReader):
             sort_key = self._pending_sort_key(entry_id)
             count = min(deliveries, INTEGER_MAX)
             records[sort_key] = f"{sort_key}\t{self._encode(consumer)}\t{delivered_at_ms}\t{count}"
+        # Without a flush, storing the tree's header and counts is left to the next merge.
         old = self._tree.merge(records, flush=False)
         # A merge deletes the keys that map to None, and returns the previous records.
         index_deletions = dict.fromkeys(map(self._index_record, old.values()))
@@ -278,6 +279,7 @@ class ConsumerGroup(RecordReader):
         return f"{self._prefix}o{self._encode(consumer)}{_NAME_TERMINATOR}"
 
     def _pending_sort_key(self, entry_id: int) -> str:
+        # The cost grows with the group's name, by 4 ns per character.
         self._keyspace.add_command_cost(ENTRY_COST + 4 * len(self._prefix))
         return self._pending_prefix() + encode_id(entry_id)
 

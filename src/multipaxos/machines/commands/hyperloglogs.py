@@ -31,6 +31,7 @@ REGISTER_SCAN_COST = 300_000
 _EMPTY_REGISTERS = bytes(REGISTERS)
 
 COMMANDS = DeclarationTable()
+# Decorators that declare a read-only command and a write command, by their syntax.
 reads = COMMANDS.reads
 writes = COMMANDS.writes
 
@@ -50,6 +51,7 @@ def _read_hyperloglog(keyspace: Keyspace, key: str) -> bytes:
 
 def _store(keyspace: Keyspace, key: str, hll: HyperLogLog) -> None:
     string = hll.to_bytes()
+    # `added` is an upper bound on the number of changed bytes.
     keyspace.write(key, string, added=len(string))
 
 
@@ -57,7 +59,8 @@ def _union(keyspace: Keyspace, key_names: Iterable[str]) -> tuple[bytes, bool]:
     """Return the registers of the union of these keys, and whether any of them is dense."""
     registers = _EMPTY_REGISTERS
     is_dense = False
-    # Versions 4 to 8 limit the cost of each command. The credit raises that limit for a union.
+    # Versions 4 to 8 of the state machine limit the cost of each command. The credit raises that
+    # limit for a union.
     keyspace.command_cost -= UNION_COST_CREDIT
     for key in filter(keyspace.exists, dict.fromkeys(key_names)):
         string = _read_hyperloglog(keyspace, key)
@@ -68,6 +71,7 @@ def _union(keyspace: Keyspace, key_names: Iterable[str]) -> tuple[bytes, bool]:
 
 
 def _add_batch(keyspace: Keyspace, key: str, batch: Iterable[Sequence[str]]) -> list[int]:
+    """Run several PFADDs on one key; *batch* holds the elements of each."""
     hll = HyperLogLog(_read_hyperloglog(keyspace, key))
     has_changed = not keyspace.exists(key)
     results = []

@@ -28,8 +28,8 @@ from multipaxos.machines.declaring.declarations import DeclarationTable
 _MODULES = (
     strings,
     expiry,
-    all_keys,
-    locks,
+    all_keys,  # KEYS, SCAN, FLUSHDB and the like.
+    locks,  # Our own ACQUIRE and RELEASE.
     lists,
     hashes,
     sets,
@@ -46,7 +46,7 @@ _MODULES = (
     hyperloglogs,
     geo,
     object_encoding,
-    lock_scripts,
+    lock_scripts,  # Python imitations of the Lua scripts of redis-py's lock.
 )
 COMMANDS = DeclarationTable(
     {name: declaration for module in _MODULES for name, declaration in module.COMMANDS.items()}

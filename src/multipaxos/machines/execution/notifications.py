@@ -28,6 +28,7 @@ def transaction_notifications(
     """
     conditions, commands = split_request(transaction)
     if not NOTIFYING_COMMANDS.isdisjoint(map(itemgetter(0), commands)):
+        # Set the state machine's clock to the time at which the transaction runs.
         machine = machine.at(transaction_time(conditions, machine.time))
         for command in _commands_to_replay(machine, commands):
             before = state
@@ -41,14 +42,15 @@ def _commands_to_replay(machine: KeyedMachine, commands: Sequence[Command]) -> l
     to_replay: list[Command] = []
     backwards = dropwhile(lambda command: command[0] not in NOTIFYING_COMMANDS, reversed(commands))
     for command in backwards:
-        key_names = machine.keys_of_all([command])
+        key_names = machine.keys_of_all([command])  # None if it may use any key.
         if (
             key_names is None
             or command[0] in NOTIFYING_COMMANDS
+            # Related keys are the lock's own key, its fencing counter and its queue entries.
             or any(is_related_key(key, needed_keys) for key in key_names)
         ):
             to_replay.append(command)
             needed_keys.update(key_names or ())
             if key_names is None or command[0] in INDIRECT_READ_COMMANDS:
-                to_replay += backwards  # It may depend on any key.
+                to_replay += backwards  # It may read keys that it does not name.
     return to_replay[::-1]

@@ -37,7 +37,7 @@ def parse_holder(value: str | None) -> str | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockRecord:
-    """The value of a lock that is free, shared by readers, or held by a legacy client library."""
+    """The value of a lock that is free, shared by readers, or held by our old (legacy) client."""
 
     token: int = 0
     """The newest fencing token."""

@@ -19,12 +19,12 @@ class Observers:
         listeners = partial(find_listeners, observers=observers)
         self.delivered: Listener = fan_out(listeners("delivered"))
         self.sent: Listener = fan_out(listeners("sent"))
-        self.saved: Listener = fan_out(listeners("saved"))
-        self.happened: Listener = fan_out(listeners("happened"))
+        self.saved: Listener = fan_out(listeners("saved"))  # The state was written to disk.
+        self.happened: Listener = fan_out(listeners("happened"))  # Such as a vote or a decision.
         self.timer_set: Listener = fan_out_two_arguments(listeners("timer_set"))
         self.timer_cancelled: Listener = fan_out(listeners("timer_cancelled"))
         self.timer_fired: Listener = fan_out(listeners("timer_fired"))
-        self.answered: Listener = fan_out(listeners("answered"))
+        self.answered: Listener = fan_out(listeners("answered"))  # A client's request.
         self.halted: Listener = fan_out(listeners("halted"))
 
 

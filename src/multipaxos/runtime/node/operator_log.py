@@ -90,7 +90,7 @@ class OperatorLog:
             )
         if (backup := self._replica.backup) is not None:
             text = f"will restore a backup of chain {backup.chain_id}, taken {backup.taken_at}"
-            if backup.is_copy:
+            if backup.is_copy:  # A clone that runs beside the original cluster.
                 text += ", as a copy"
             self.info_event("restore", text, chain=backup.chain_id)
         self.report_chain()
@@ -108,6 +108,7 @@ class OperatorLog:
             self._chain = replica.chain_id
             origin = ""
             if predecessor := predecessor_of(first_link):
+                # Restored from a backup, or recovered by force after quorum loss.
                 origin = f", which was restored or recovered from chain {predecessor}"
             self.info_event("chain", f"keeps chain {self._chain}{origin}", chain=self._chain)
         old = self._charter
@@ -135,7 +136,9 @@ class OperatorLog:
         if why_not_ready is None:
             self.info_event("serving", "takes part in decisions")
         else:
-            log = self.warning_event if was_ready or needs_operator else self.info_event
+            log = self.info_event
+            if was_ready or needs_operator:
+                log = self.warning_event
             log("not serving", f"does not take part: {why_not_ready}")
 
     def report_alarms(self, alarms: Mapping[str, str]) -> None:
@@ -155,8 +158,8 @@ class OperatorLog:
         """
         Log a message if the peer *uid* has switched to another software release.
 
-        The release is inferred from *protocol*, the peer's protocol version. Old releases do not
-        log their own start, so this message may be the only record of the change.
+        The release is inferred from *protocol*, the peer's protocol version; ours is RELEASE. Old
+        releases do not log their own start, so this message may be the only record of the change.
         """
         if protocol != self._releases.get(uid, RELEASE):
             self._releases[uid] = protocol
@@ -219,10 +222,12 @@ class OperatorLog:
         else:
             # Time left on the old lease suggests a hand-over. But allow a small margin: even before
             # an ordinary election, other servers may see the lease expire earlier than we do.
+            # The head start is how long before its lease ends a master renews it.
             has_handed_over = lease_seconds > replica.settings.renewal_head_start_seconds / 2
         return f"{old} handed over" if has_handed_over else f"{old} did not renew its lease in time"
 
     def _log_members(self, old: Charter | None, new: Charter) -> None:
+        # A server that has lost its disk returns with a new incarnation id, its `birth`.
         incarnations = {member.uid: member.birth for member in (old or new).members}
         changes = [f"{uid} was removed" for uid in incarnations if new.member(uid) is None]
         for member in new.members:

@@ -24,13 +24,13 @@ MESSAGE_EVENT = "message"
 LEVELS = {
     "sent": "debug",
     "delivered": "debug",
-    "refused": "warning",
+    "refused": "warning",  # This server did not vote for a proposal.
     "datagram refused": "warning",
-    "round lost": "warning",
-    "takeover": "warning",
-    "waiting": "warning",
-    "forgot": "warning",
-    "differs": "error",
+    "round lost": "warning",  # A proposal can no longer get a quorum.
+    "takeover": "warning",  # This server finishes the round of an unresponsive proposer.
+    "waiting": "warning",  # It needs replies from peers to bootstrap or join.
+    "forgot": "warning",  # Its disk was rolled back, so votes may be lost.
+    "differs": "error",  # A peer's state has another checksum.
 }
 """Log levels by kind of trace event; the default is info."""
 

@@ -100,7 +100,8 @@ class PeerMessenger:
 
     Incoming messages are passed to *on_envelopes* in batches. Some are passed to *on_peer_status*
     first: the first message from each peer, every WhereAreYou probe, and every IAmAt answer.
-    Messages of the types ``Subscribers`` and ``KnownCommands`` are passed only to *on_peer_status*.
+    Two notices are passed only to *on_peer_status*: ``Subscribers``, with a peer's Pub/Sub counts,
+    and ``KnownCommands``, with the commands of its user-defined state machine.
 
     If *tcp_only* is true, no datagrams are sent. They are still accepted, so the servers need not
     agree on this setting.
@@ -163,6 +164,7 @@ class PeerMessenger:
         self.on_large_message: Callable[[], None] = lambda: None
         """Called just before a large message is encoded, and just before one is delivered."""
         self._announcer: LargeMessageAnnouncer | None = None
+        """Tells peers that a large message is being encoded for them."""
         self.accepts_large_request: Callable[[int], bool] = lambda _: True
         """
         A callback that decides whether to accept a large client request that a peer has forwarded.
@@ -176,8 +178,9 @@ class PeerMessenger:
         do slow work there that would otherwise block the event loop.
         """
         self.probing_peers = ProbingPeers(now, position)
+        """The servers that have sent probes to this server."""
         self.on_removal_notice: Callable[[RemovalNotice, str], None] = lambda *_: None
-        """Called with each verified removal notice and its source address."""
+        """Called with each verified notice that may show our removal, and its source address."""
         self.on_datagram_refused: Callable[[DropReason, SocketAddress], None] = lambda *_: None
         """
         Called with the reason and the source when a datagram is refused.
@@ -240,7 +243,8 @@ class PeerMessenger:
             type(envelope.message) in _PROBE_TYPES
             or receiver not in self._probes.peers_with_save_counts
         ):
-            # This also strips the save count (for rollback detection), which old releases reject.
+            # This also strips the count of disk writes, by which peers detect a rolled-back disk,
+            # since old releases reject it.
             envelope = self._probes.add_nonce(envelope)
         try:
             payload = self._encoder.encode(envelope, fail_if_slow=True)

@@ -70,7 +70,7 @@ class ScriptBatch:
         on_finished: OnFinished,
     ) -> None:
         """
-        Prepare to run *executions* on *machine*, starting from *initial_state*.
+        Prepare to run *executions* on the state *machine*, from *initial_state* (with its size).
 
         *on_finished* is called in the script thread after each execution.
         """
@@ -99,7 +99,7 @@ class ScriptBatch:
                 next_state = self._on_finished(execution)
             except Exception as error:  # noqa: BLE001 - a bug must fail only this execution
                 report_bug(error)
-                execution.stop_reason = AbortReason.FAULT
+                execution.stop_reason = AbortReason.FAULT  # An internal error.
                 next_state = self._on_finished(execution)
             if execution.stop_reason is not None:
                 execution.workspace.discard()

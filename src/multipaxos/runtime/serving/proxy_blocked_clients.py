@@ -1,5 +1,5 @@
 """
-Queues a proxy's clients that are blocked in BLPOP or the like, together with the server's own.
+Queues our Redis proxy's clients that are blocked in BLPOP or the like, with the server's own.
 
 Each such client has an entry in the server's wait queues, but the server does not pop for it. When
 it is the client's turn, the server notifies the proxy, which then submits the pop itself. The proxy
@@ -66,6 +66,7 @@ class ProxyBlockedClients:
             client.call_id = call.number
             client.timeout.cancel()
             if on_pop_outcome is not None:
+                # A nil result. Link 0 is a placeholder, as no log entry has produced this outcome.
                 on_pop_outcome(Chosen(link=0, result=None))
             return
         wait = parse_wait(command) if command[0] in BLOCKING_COMMANDS else None
@@ -75,15 +76,16 @@ class ProxyBlockedClients:
             command,
             wait._replace(timeout_seconds=call.seconds),
             partial(self._on_wait_ended, wait_id),
-            track_request=lambda: lambda _: None,
+            track_request=lambda: lambda _: None,  # Do not record the outcomes of pops here.
             wake_proxy=partial(self._request_pop, wait_id),
+            # Whether this server has applied all writes from before the wait began.
             is_up_to_date=call.is_current,
         )
         size = BLOCKED_KEY_BYTES * len(wait.keys) + sum(map(len, command))
         self._clients[wait_id] = _BlockedClient(waiter, size, call.number)
         self.memory_bytes += size
         self._back_end.blocked_clients.add(waiter)
-        self._back_end.listen_for_links()
+        self._back_end.listen_for_links()  # Notify blocked clients whenever a link is applied.
 
     def leave(self, wait_id: int) -> None:
         """Remove the blocked client with this *wait_id* from the queues, if it is still there."""

@@ -1,5 +1,5 @@
 """
-The interface through which the storages use files, and its real implementation.
+The interface through which a server's storage code uses files, and its real implementation.
 
 The simulator runs the same storage code on a file system that loses unsynced data in a power cut.
 """
@@ -27,6 +27,7 @@ WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 _device_and_inode: Callable[[os.stat_result], tuple[int, int]] = attrgetter("st_dev", "st_ino")
 file_calls = native.file_calls
+"""This platform's ``pread``, ``pwrite`` and ``fdatasync``."""
 
 
 class FileSignature(NamedTuple):
@@ -172,6 +173,7 @@ class RealFileSystem:
 
     def read(self, path: Path) -> bytes:
         """Return the contents of *path*."""
+        # On Windows, a virus scanner may have the file locked for a moment.
         return files.retry_while_locked(path.read_bytes)
 
     def open_to_read(self, path: Path) -> BinaryIO:
@@ -249,7 +251,7 @@ class _RealFile:
             self.write(offset + written, data[written:])
 
     def sync(self) -> None:
-        if files.FULL_SYNC is None:
+        if files.FULL_SYNC is None:  # Only macOS has F_FULLFSYNC, and needs it.
             # fdatasync is faster than fsync, because it does not wait for the modification time to
             # reach the disk.
             file_calls.fdatasync(self._descriptor)

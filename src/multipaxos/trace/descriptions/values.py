@@ -1,5 +1,5 @@
 """
-Formats the names, numbers, values and times in a trace for display.
+Formats the names, numbers, values and times in a trace (a run's recorded events) for display.
 
 Values come in their plain (JSON) form. A trace may contain anything, so they are escaped and
 truncated. An update is a client's command in a link, and ``Founding`` is a chain's first link.
@@ -109,6 +109,7 @@ def describe_link(link: Any, *, length_max: int | None = VALUE_LENGTH_MAX) -> st
 
 def _describe_update(update: Any, length_max: int | None) -> str:
     match update:
+        # These internal commands each wrap a list of a client's commands.
         case {"command": ["PIPELINE" | "READS" | "TRANSACTION", *_] as arguments}:
             commands = pipelines.commands_of(tuple(arguments))
             listed = commands if length_max is None else commands[:PIPELINED_MAX]
@@ -158,7 +159,7 @@ def _describe_command(command: Sequence[Any], length_max: int | None) -> str:
         if database:
             return f"{_describe_command(command[:-1], length_max)} in database {database}"
     match command:
-        case ["SET", value]:
+        case ["SET", value]:  # The state machine that stores a single value needs no key.
             return quoted(value, length_max=length_max)
         case ["GET"]:
             return "a read"
@@ -191,7 +192,12 @@ def describe_result(result: Any) -> str:
         case {"text": text}:
             return printable(str(text), length_max=VALUE_LENGTH_MAX)
         case list():
-            items = ("nothing" if item is None else describe_result(item) for item in result)
+            items = []
+            for item in result:
+                if item is None:
+                    items.append("nothing")
+                else:
+                    items.append(describe_result(item))
             return f"[{', '.join(items)}]"
         case int():
             return str(result)
@@ -284,7 +290,7 @@ def brief_state(plain_state: Any) -> str:
 
 
 def describe_acceptance(proposal_id: object, link: Any) -> str:
-    """Describe an acceptance: ``2.A with "x"``, or ``nothing``."""
+    """Describe an acceptance: ``2.A with "x"`` (server A's proposal number 2), or ``nothing``."""
     if proposal_id == NO_PROPOSAL:
         return "nothing"
     return f"{format_proposal(proposal_id)} with {describe_value(link)}"

@@ -1,4 +1,4 @@
-"""A server for the model checker that may take any amount of time to apply a link's updates."""
+"""A server for the model checker that may take any amount of time to apply a link's commands."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 
 
 class _DeferredBackground:
-    """A ``BackgroundApplier`` that leaves all work to :meth:`SlowServer.finish_applying`."""
+    """Replaces the thread that applies links, leaving all to :meth:`SlowServer.finish_applying`."""
 
     def try_inline(self, *_: Any, **_named: Any) -> None:
         """Do nothing."""
@@ -18,19 +18,20 @@ class _DeferredBackground:
 
 
 class SlowServer(BaseReplicatedValue):
-    """Applies links in the background, until the explorer calls :meth:`finish_applying`."""
+    """Applies links in the background, until the model checker calls :meth:`finish_applying`."""
 
     background = _DeferredBackground()
 
     def finish_applying(self) -> None:
         """Finish applying a link. If it is not yet known to be chosen, it will be slow again."""
         assert self._applying is not None, "only work that has begun can end"
-        _, link, began = self._applying
-        previous_estimate = self._precomputed
+        _, link, started_at = self._applying
+        previously_cached_effect = self._precomputed
         # Cloning the server gave _applying a separate copy of the Paxos instance. Undo that.
-        self._applying = self.paxos, link, began
-        self.link_applied(self._lazy_effect_of(link))
-        self._precomputed = previous_estimate
+        self._applying = self.paxos, link, started_at
+        compute_state_and_results = self._lazy_effect_of(link)
+        self.link_applied(compute_state_and_results)
+        self._precomputed = previously_cached_effect
 
     @override
     def keep_for_later(self, envelope: Envelope) -> None:

@@ -1,4 +1,4 @@
-"""Tracks the promises and acceptances of each ballot in a trace, in order to explain the trace."""
+"""Tracks each ballot's promises and acceptances, to explain a trace (a run's recorded events)."""
 
 from bisect import bisect_left, insort
 from collections.abc import Collection, Mapping

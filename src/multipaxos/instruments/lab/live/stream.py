@@ -85,7 +85,7 @@ class EventStream:
         cutoff = self._clock() - REORDER_WINDOW_SECONDS
         count = sum(event.seconds <= cutoff for event in self._reorder_buffer)
         for event in self._reorder_buffer[:count]:
-            if event.kind == "trace":
+            if event.kind == "trace":  # The header line of a trace file.
                 self.header = event
             if len(self._retained) == KEPT_MAX and self._retained[0].kind == "members":
                 self.membership_event = self._retained[0]

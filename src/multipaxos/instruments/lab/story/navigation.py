@@ -1,7 +1,8 @@
 """
 Navigation between the frames (slides) of the interactive tutorial.
 
-A side trip is an optional section that branches off the main path and returns to it.
+A side trip is an optional section that branches off the main path and returns to it. Directives are
+the instructions in a frame's source text; the directive ``main road`` ends a side trip.
 """
 
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,8 @@ The chains of one simulated cluster, each with its own checkers.
 Servers bootstrap a chain by agreeing on its link 0, the ``Founding``. Most runs have one chain, but
 more can arise in three ways:
 
-- An operator's recovery or restore replaces the chain with a successor chain.
-- An operator restores a backup as a copy, which replaces no chain.
+- A forced recovery after quorum loss, or a restore from backup, starts a successor chain.
+- An operator restores a backup as a copy: a clone that runs beside the original chain.
 - Servers that have all lost their state may bootstrap a second, unrelated chain, if their
   configurations name only each other.
 """
@@ -39,7 +39,9 @@ class CheckedChain:
 
     invariants: Invariants
     spec_checker: StepCoverageChecker | None = None
+    """Checks each step against the formal specification."""
     time_checker: ChainTimeChecker = field(default_factory=ChainTimeChecker)
+    """Checks the replicated clock, which the links advance."""
     name: str = ""
     initial_members: frozenset[PeerID] = frozenset()
     branch: BranchPoint | None = None
@@ -117,9 +119,9 @@ class ChainRegistry:
         chain = self._new_chain() if branch is None else self._new_successor(branch)
         self._newest = chain
         chain.is_copy = branch is None
-        model = chain.invariants.applied.model
-        model.backup = backup.snapshot
-        model.backup_at = backup.instance
+        reference_model = chain.invariants.applied.model
+        reference_model.backup = backup.snapshot
+        reference_model.backup_at = backup.instance
         self._bootstrapping = dict.fromkeys(self._bootstrapping, chain)
 
     def expect_recovery(

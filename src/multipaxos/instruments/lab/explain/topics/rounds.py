@@ -2,6 +2,7 @@
 Explain trace events in which a proposer begins, continues or abandons a round.
 
 Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+The UI also shows the source of the rule's *function*, and highlights the line that contains *mark*.
 """
 
 from dataclasses import replace
@@ -242,6 +243,7 @@ def why_accept_sent(context: EventContext) -> RuleExplanation:
 
 def _describe_delayed_self_vote(context: EventContext) -> str:
     """Return a remark if the Accept is sent before the proposer has saved its own vote."""
+    # The saves to disk that were caused by the same message or timer as this Accept.
     saved_before, saved_after = context.sibling_events("saved")
     if saved_after and not saved_before:
         return (

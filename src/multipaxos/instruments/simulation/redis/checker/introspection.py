@@ -1,5 +1,5 @@
 """
-Checks what the servers and proxies report about the cluster, once it has been healthy for a while.
+Checks what servers and our Redis proxies report about a cluster that has been healthy for a while.
 
 Clients rely on these reports to find the master, and to learn whether anybody listens to a channel.
 During faults a report may be out of date, so it is checked only at the end.
@@ -41,7 +41,7 @@ def expected_role_replies(master: Address, *, is_master: bool) -> ExpectedReplie
 
 def expected_pubsub_replies(record: ClientRecording, *, has_partition: bool) -> ExpectedReplies:
     """
-    Return what each server and proxy must report about the subscribers of COUNTED_CHANNEL.
+    Return the subscribers that each server and proxy must report for a test channel.
 
     *has_partition* says whether some server stays cut off, wholly or partly.
     """
@@ -58,9 +58,10 @@ def expected_pubsub_replies(record: ClientRecording, *, has_partition: bool) -> 
         for subscriber in subscribers
     )
     count = range(count_min, len(subscribers) + 1)
+    channels = [COUNTED_CHANNEL] if count_min else list
     return {
         (b"PUBSUB", b"NUMSUB", COUNTED_CHANNEL): [COUNTED_CHANNEL, count],
-        (b"PUBSUB", b"CHANNELS", COUNTED_CHANNEL): [COUNTED_CHANNEL] if count_min else list,
+        (b"PUBSUB", b"CHANNELS", COUNTED_CHANNEL): channels,
     }
 
 
@@ -69,7 +70,8 @@ def check_introspection_reply(call: RecordedCall, expected: ExpectedReplies) -> 
     replies = [expected[call.requests[0]]]
     if call.returned is None:
         message = f"{call.connection.name} has no reply to {format_call(call)}"
-        raise InvariantViolation(NO_SILENT_WAIT, None, message, calls=[call.name])
+        link = None  # The violation, a client that is left waiting, concerns no particular link.
+        raise InvariantViolation(NO_SILENT_WAIT, link, message, calls=[call.name])
     if not reply_matches(call.replies, replies):
         reason = f"but the truth is {format_last_reply(replies)}"
         raise wrong_reply_violation(LINEARIZABLE, call, reason)
