@@ -3,7 +3,7 @@ Builds programs for the tests of ``multipaxos attack``, and runs it on them.
 
 That command tests a student's consensus program under faults, as Maelstrom does. A milestone is one
 assignment of the course, and a campaign is a series of runs. In lockstep mode, nodes handle one
-event at a time in virtual time.
+event at a time in virtual time. With *shrinks*, a failing run is reduced to fewer steps.
 """
 
 import shutil
@@ -41,7 +41,8 @@ def write_solution(folder: Path, name: str, mistake: Mistake | None = None) -> t
     for path in SOLUTIONS.glob("*.*"):
         shutil.copy(path, folder)
     for language in LANGUAGES.values():
-        shutil.copy(language.files[1], folder)
+        _, library_file = language.files
+        shutil.copy(library_file, folder)
     source = (folder / name).read_text(encoding="utf-8")
     edits = mistake.edits if mistake else {}
     for original, replacement in edits.items():
@@ -59,7 +60,8 @@ def server_source(methods: str) -> str:
 
 def write_server(folder: Path, methods: str) -> tuple[str, ...]:
     """Write a server with *methods* into *folder*, and return its command."""
-    shutil.copy(LANGUAGES["python"].files[1], folder)
+    _, library_file = LANGUAGES["python"].files
+    shutil.copy(library_file, folder)
     (folder / "server.py").write_text(server_source(methods), encoding="utf-8")
     return (*PYTHON, str(folder / "server.py"))
 

@@ -17,7 +17,7 @@ def make_stats(*replies: tuple[float, float]) -> ReplyStats:
     for time, latency in replies:
         stats.times.append(round(time * SECOND_NS))
         stats.latencies.append(round(latency * SECOND_NS))
-        stats.sizes.append(1)
+        stats.sizes.append(1)  # The number of replies in this batch.
     return stats
 
 

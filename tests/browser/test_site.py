@@ -3,7 +3,8 @@ Browser tests of the exported static site, where Pyodide replaces the lab's serv
 
 The lab is the web application that simulates and draws Paxos runs from scenario scripts. The story
 is its illustrated tutorial, whose frames have names such as ``3.5``. A move is a reader's action in
-a frame, which the API call ``touch`` applies.
+a frame, which the API call ``touch`` applies. To fork a run is to continue it differently from some
+event. In scripts, "own-value" names an injected bug, and "rough" a level of random faults.
 """
 
 import json
@@ -203,6 +204,7 @@ def test_a_tap_before_python_has_loaded_is_kept(page: Page, site_url: str) -> No
     page.run_js("letPythonLoad()")
 
     wait_for_python(page, "return document.querySelector('body:not(.is-busy)')")
+    # `data-hand` marks the playback buttons: "Skip to the end" and "Go step by step".
     page.click("[data-hand=skip]")
     page.find("[data-hand=slow]")
     caption = page.run_js("return document.querySelector('.words').textContent")

@@ -30,7 +30,9 @@ def cluster_over_limit(limit, *, is_protected=True):
     if limit == "quota":
         cluster.set_rules(quota_mib=1)
     else:
-        cluster.server.requests.admission.headroom = Headroom(4 * MIB, lambda _: 0)
+        cluster.server.requests.admission.headroom = Headroom(
+            limit_bytes=4 * MIB, used_bytes=lambda _: 0
+        )
     return cluster
 
 
@@ -78,7 +80,7 @@ def test_the_sizes_and_the_real_limit_are_reported(limit):
     cluster.ask("SET k v")
 
     status = json.loads(cluster.server.status())
-    printed = "\n".join(line.plain for line in format_statuses({"A": status}, 200))
+    printed = "\n".join(line.plain for line in format_statuses({"A": status}, width=200))
 
     assert {f"maxmemory:{MIB}", "database_0_bytes:130"} <= {*cluster.ask("INFO").split()}
     assert cluster.ask("CONFIG GET maxmemory") == ["maxmemory", str(MIB)]

@@ -29,12 +29,12 @@ def test_the_index_agrees_with_a_full_scan_of_the_state(monkeypatch: pytest.Monk
         index = original.copy()
         index.update_keys(machine, state, keys)
 
-        assert original.expired_keys(7, 12) == expired
+        assert original.expired_keys(time=7, at_most=12) == expired
         expiries = sorted(machine.ends(state))
         expired = [key for expiry_time, key in expiries if expiry_time <= 7][:12]
         assert (
-            index.expired_keys(7, 12)
-            == ExpiryIndex.from_state(machine, state).expired_keys(7, 12)
+            index.expired_keys(time=7, at_most=12)
+            == ExpiryIndex.from_state(machine, state).expired_keys(time=7, at_most=12)
             == expired
         )
         assert (index.earliest_time, index.earliest_key) == min(expiries, default=(None, ""))

@@ -3,7 +3,8 @@ Tests the state machine's commands for locks with a wait queue.
 
 For the lock ``k``, the key ``k#line`` lists the waiters. Each live waiter has an expiring queue
 entry, ``k#line/<name>``, and watches a wake-up key under ``k#bell/``. In a lock's value, "hold" is
-the id of the acquisition. An ATTACHED entry expires together with another key.
+the id of the acquisition. An ATTACHED entry expires together with another key. A lock with a
+counter for fencing tokens, ``k#token``, is never handed straight to a waiter.
 
 ACQUIRE and RELEASE are the current commands. Older clients use LOCK and UNLOCK, which keep the key
 of a free lock. CLAIM assigns an item of a job queue to a worker.
@@ -174,6 +175,7 @@ def test_the_quick_check_refuses_what_the_full_one_does(name: str, key: str, las
 
     command = (name, key, *LOCK[2:-1], last)
 
+    # `refusal` returns the validation error. SecondDictionary is version 2 of the state machine.
     assert MACHINE.refusal(command) == WithoutQuickCheck().refusal(command)
     assert SecondDictionary().refusal(LOCK) == "ERR unknown command 'LOCK'"
 

@@ -70,15 +70,18 @@ class OnlyTheNewest(CounterByTen):
 
 
 def update(number: int, *command: str) -> Update:
+    # `since` is the earliest link that may contain the request.
     return Update(request_id=request(number), command=command, since=1)
 
 
 def server_with(machine: StateMachine) -> ManualReplica:
     """Return a server with *machine*, in a chain that still uses version 1."""
     state = stored_state(snapshot=Snapshot(value=3, charter=CLUSTER_CONFIG))
+    # As in a real server, wrappers add Redis pipelines and check the user's machine.
     return ManualReplica(state=state, machine=PipelinedMachine(GuardedMachine(machine)))
 
 
+# "0" is the link of the charter's last change, and guards against concurrent changes.
 SWITCH_TO_VERSION_2 = update(1, "MULTIPAXOS", "RULES", "SET", "0", "machine_version", "2")
 
 
@@ -96,7 +99,7 @@ def test_all_servers_switch_versions_at_the_same_link() -> None:
 
 
 def test_replay_uses_the_version_in_force() -> None:
-    """A read that only the next version knows is a failed write until then, and has a session."""
+    """Before its version, a new read command is a failed write, which enters the session table."""
 
     class Peeking(CounterByTen):
         forms: ClassVar = {**Counter.forms, "PEEK": CommandForm(usage="PEEK", reads=True)}

@@ -1,7 +1,8 @@
 """
 Tests that ``multipaxos bench``, the load generator, rejects bad options before it starts.
 
-It starts its own servers, unless ``--via`` gives the addresses of running servers.
+It starts its own servers, unless ``--via`` gives the addresses of running servers. ``--state``
+selects their state machine: a single value (register) or a key-value store (dictionary).
 """
 
 import socket

@@ -170,11 +170,13 @@ def test_recovery_counts_members_that_only_a_survivor_can_reach(
 def test_a_deployment_records_only_the_recovery_of_its_own_servers(
     tmp_path: Path, via: str, is_recorded: bool
 ) -> None:
-    """Otherwise, recovering a test cluster would make the proxies refuse the real cluster."""
+    """Otherwise, recovering a test cluster would make our Redis proxies refuse the real one."""
     CliRunner().invoke(main, ["setup", str(tmp_path / "main"), "A=10.0.0.1"])
-    targets = Targets.from_config(load_config(tmp_path / "main/cluster.toml"), 1, via)
+    targets = Targets.from_config(
+        load_config(tmp_path / "main/cluster.toml"), timeout_seconds=1, via=via
+    )
 
-    record_successor(targets, SuccessorChain("9c61.2", "9c61", 10**15))
+    record_successor(targets, SuccessorChain(chain_id="9c61.2", succeeds="9c61", link=10**15))
 
     assert (tmp_path / "main/clients/cluster.chain").exists() == is_recorded
 
@@ -184,7 +186,9 @@ def test_status_marks_an_unreachable_non_member() -> None:
     serving = make_status(3, state="register", value=None, master=None, lease=None, promised=None)
     dead = NotReachableError("Connection refused")
 
-    lines = [line.plain for line in status_lines_of({"A": serving, "B": dead, "F": dead}, 100)]
+    lines = [
+        line.plain for line in status_lines_of({"A": serving, "B": dead, "F": dead}, width=100)
+    ]
 
     assert lines[2:] == [
         "B       not reachable: Connection refused",

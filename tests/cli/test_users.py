@@ -234,6 +234,7 @@ def test_each_change_is_newer_than_the_last_even_if_the_clock_goes_back(
     run_users(path, "touch")
 
     after = edition_of(path.read_text())
+    # `replaced` lists the digests of earlier editions.
     assert (after.file.digest, after.file.replaced) == (before.file.digest, before.file.replaced)
     assert after.is_newer_than(before.file)
     assert path.read_text().count("# edition") == 1

@@ -280,6 +280,7 @@ def test_history_and_status_are_json() -> None:
     with scripted_client(HANDSHAKE_REPLIES, reply) as (client, requests):
         (link,) = client.history(7)
 
+    # `holds` is the link's content, here a no-op.
     assert (link.number, link.holds) == (3, {"type": "Nothing"})
     assert requests[1].endswith(b"HISTORY\r\n$1\r\n7\r\n")
 
@@ -419,6 +420,7 @@ def test_a_recovery_that_must_wait_has_a_code(replies: list[bytes]) -> None:
         scripted_client(HANDSHAKE_REPLIES, *replies) as (client, _),
         pytest.raises(RefusedError) as refused,
     ):
+        # The argument is the id of the chain that the new cluster replaces.
         client.go_on_alone("chain")
 
     assert refused.value.code is Code.BUSY

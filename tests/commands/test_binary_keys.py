@@ -102,6 +102,7 @@ def test_the_switch_from_version_3_encodes_only_strings_with_the_base64_prefix()
     prefixed = Map(
         {
             BASE64_PREFIX + "a": (BASE64_PREFIX + "QUJD", 5),
+            # The last item holds the key's version stamp.
             "tied": ("1", ATTACHED, BASE64_PREFIX + "a", ("st",)),
         }
     )
@@ -157,12 +158,14 @@ def test_an_upgrade_restores_keys_that_were_unreachable_in_version_4() -> None:
     )
     assert (Dictionary().apply(state, read)[1], len(state)) == (("old", "new", "old"), 3)
     assert size_of(state) == size_of(Map(dict(state)))
+    # `refusal` returns a command's validation error.
     assert MACHINE_V4.refusal(read) is not None
 
 
 def test_a_request_encoded_for_version_3_is_refused_after_the_version_switch() -> None:
     """The request would set a different key or value than its client sent."""
     rules = Rules(sessions_max=9, machine_version=RELEASE)
+    # `since` is the link that last changed the charter, or the first that may hold an update.
     snapshot = Snapshot(value=Map(), charter=Charter(members=(), rules=rules, since=7))
     updates = tuple(
         Update(request_id=RequestID(key, 1), command=("SET", key, value), since=7)

@@ -172,7 +172,9 @@ def test_a_transaction_changes_its_connection_only_if_it_runs(
 def test_a_script_in_a_full_store_can_dequeue_but_not_enqueue(quota_mib: int, error: str) -> None:
     """Consumers may use more of the reserved quota, and of the reserved memory, than producers."""
     store = SimulatedStore(quota_mib=quota_mib)
-    store.server.requests.admission.headroom = Headroom(4 * MIB * (3 - quota_mib), lambda _: 0)
+    store.server.requests.admission.headroom = Headroom(
+        limit_bytes=4 * MIB * (3 - quota_mib), used_bytes=lambda _: 0
+    )
     store.send([(b"RPUSH", b"queue", b"a", b"b"), (b"SET", b"full", b"x" * (MIB - 400))])
     dequeue = b"return redis.call('hset', 'taken', redis.call('lpop', 'queue'), ('x'):rep(1e5))"
     enqueue = b"return redis.call('rpush', 'queue', ('x'):rep(500))"

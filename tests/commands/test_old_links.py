@@ -97,6 +97,7 @@ def test_a_custom_subclass_keeps_its_old_behavior() -> None:
         == Custom().upgraded_from(1, Map(k=binary))
         == Map(k=binary)
     )
+    # `refusal` returns the validation error, and GETSTAMP reads a key's version stamp.
     assert Custom().refusal(("COPY",)) is None
     assert Custom().apply(Map(k="v"), ("GETSTAMP", "k"))[1] is None
     assert isinstance(Older().apply(Map(), ("GETPREFIX", "k"))[1], Failure)

@@ -25,6 +25,7 @@ from multipaxos.runtime.storage import JsonStorage, SqliteStorage
 
 AnyStorage = SqliteStorage | JsonStorage
 STORAGES = pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
+# `instance` is the link in progress, and `votes_from` the first link that A may vote on.
 STATE = DurableState(birth="b", instance=7, votes_from=3)
 
 

@@ -300,7 +300,7 @@ class ExampleModel(Model[GlobalState, Action]):
         host.server = server_class(uid, list(UIDS), host, host.disk)
         host.server.start()
         if uid == self.bounds.master:
-            host.server.trusted_until = 1  # Whatever its clock does, agreement must hold.
+            host.server.trusted_until = 1  # The lease never expires; agreement must still hold.
 
     def _intern_state(self, host: RecordingHost) -> int:
         number = self.ids.setdefault(state_key(host), len(self.hosts))

@@ -1,5 +1,5 @@
 """
-A bug outside the state machine fails one request or one connection, at a server or a proxy.
+A bug outside the state machine fails one request or one connection, at a server or a Redis proxy.
 
 The Redis-compatible servers run in virtual time. ``ask`` sends a command and returns its reply, and
 ``ask_all`` does so for a pipeline. The fixture *internal_errors* collects the exceptions that
@@ -263,6 +263,7 @@ def test_a_bug_in_what_all_clients_share_halts_the_server(
         monkeypatch.setattr(server.replica, "propose_updates", raise_injected_error)
 
         with pytest.raises(InjectedError):
+            # The arguments: client id, sequence number, earliest possible link, and the command.
             cluster.connect("A", "MULTIPAXOS PROPOSE me 1 0 SET a 1")
 
         assert (server.driver.halted, halts) == (True, ["planted"])

@@ -13,6 +13,7 @@ from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import format_line
 
 UIDS = ("A", "B", "C")
+# "wiped" is a lost disk, and "wires" is a change of the network partition.
 SIMULATOR_ONLY_KINDS = frozenset(
     {"chosen", "dropped", "duplicated", "crashed", "wiped", "clock rate", "wires", "disk"}
 )
@@ -33,7 +34,7 @@ def run_sample_cluster() -> SimulatedCluster:
     assert cluster.run_until(lambda: driver.seconds_left(Timer.ELECTION) > 0, limit_seconds=5.0)
     cluster.submit("C", ("SET", "before any master"))
     cluster.run_for(0.02)
-    cluster.hurry("A", Timer.ELECTION)
+    cluster.hurry("A", Timer.ELECTION)  # Fire the timer early.
     cluster.run_for(0.5)
     for number in range(3):
         cluster.submit("B", ("SET", f"v{number}"), client="writer", sequence=number + 1)
@@ -69,7 +70,7 @@ def run_commands(machine: StateMachine, *commands: Command) -> SimulatedCluster:
 def split_by_server(
     events: Iterable[TraceEvent], *, clock: str = "boot-1", about: TraceLine | None = None
 ) -> dict[str, list[TraceLine]]:
-    """Return the lines that each server would have written of *events*, as objects."""
+    """Return the lines that each server would write for *events*, with *about* as metadata."""
     files: dict[str, list[TraceLine]] = {uid: [] for uid in UIDS}
     for event in events:
         if event.server not in files or event.kind in SIMULATOR_ONLY_KINDS:

@@ -29,6 +29,7 @@ def test_the_catalogue_is_json_and_lists_all_strategies_and_bugs() -> None:
     # Bugs that are injected by patching a server or proxy (`plant`) are not listed either.
     listed = [name for name in BUGS if not (BUGS[name].plant or name in hidden)]
     assert [bug["name"] for bug in catalogue["bugs"]] == listed
+    # "met" says where the mistake occurs in practice.
     assert all(bug["rule"] and bug["mistake"] and bug["met"] for bug in catalogue["bugs"])
 
 

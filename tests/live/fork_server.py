@@ -37,7 +37,7 @@ from typing_extensions import override
 PYTHON_PRELOADING_MULTIPAXOS = (sys.executable, "-X", "program")
 """For a script that patches multipaxos, and then runs it."""
 PYTHON_PRELOADING_LIBRARIES = (sys.executable, "-X", "libraries")
-"""For a script that brings its own code, as the example and old releases do."""
+"""For a script that brings its own code, such as example/ or an old release."""
 
 PRELOADED_LIBRARIES = (
     *("argparse", "asyncio", "click", "encodings.ascii", "encodings.idna", "hiredis", "immutables"),

@@ -2,7 +2,8 @@
 Tests of the CLI's client commands (get, set, watch, shell and others) on three real servers.
 
 The cluster is named "live". Its state machine is "register" (one value that needs no key) or
-"dictionary" (key-value).
+"dictionary" (key-value). ``--via`` selects the servers to contact, and ``--stale`` reads a server's
+local state. A quiet cluster runs with ``--quiet``, which logs less.
 
 The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
 """
@@ -343,6 +344,7 @@ def test_get_raw_prints_the_exact_bytes(dictionary: LiveCluster, options: tuple[
 def test_the_locks_command_tolerates_malformed_lock_values(
     dictionary: LiveCluster, options: tuple[str, ...]
 ) -> None:
+    # A lock's value: its holder, the id of the acquisition ("hold"), and when it was acquired.
     lock_template = '{"holder": "ann\\ud800", "hold": "1", "since": %s}'
     malformed_values: list[str | bytes] = [
         "[" * 100_000,

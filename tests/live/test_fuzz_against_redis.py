@@ -50,7 +50,10 @@ def fuzz_against_redis(mode: str, redis: real_redis.Redis) -> tuple[str, Counter
     steps += [Step("other client", (b"RPUSH", b"q", b"x"))]
     counts = Counter[str]()
     with closing(Servers()) as servers:
-        finding = run_session(Session("proxy", "default", tuple(steps)), servers, redis, counts)
+        # The commands go through our Redis proxy.
+        finding = run_session(
+            Session(route="proxy", user="default", steps=tuple(steps)), servers, redis, counts
+        )
     kind = "" if finding is None else finding.kind
     return kind, counts
 

@@ -169,6 +169,7 @@ if os.fork() == 0:
 print("the child's status:", os.wait()[1])
 """
 
+    # MULTIPAXOS_STOPPED keeps `join` from starting a server.
     printed = machine.start(
         "-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine), stopped="1"
     ).finish()

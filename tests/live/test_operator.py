@@ -93,6 +93,7 @@ def test_quorum_loss_is_logged_and_the_survivor_allows_a_stale_backup(tmp_path: 
 
     assert (status.exit_code, refused.exit_code, saved.exit_code) == (3, 1, 0)
     assert "the majority is lost" in refused.output
+    # `recover` forces a new cluster from the survivor.
     for advice in (status.output, refused.output):
         assert f"'multipaxos recover --config {cluster.config_path}'" in advice
     assert json.loads(saved.output)["possibly_behind"]

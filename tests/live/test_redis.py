@@ -569,6 +569,7 @@ def test_a_pipeline_is_replicated_as_a_batch_and_its_commands_fail_independently
         assert replies[81] == 1
         assert reads.execute() == [None, *(str(number) for number in range(1, 40))]
 
+        # `holds` is a link's content, and its "updates" are client requests.
         batches = [
             update["command"]
             for link in dictionary_cluster.history(uid)

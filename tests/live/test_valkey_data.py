@@ -223,7 +223,7 @@ def test_random_writes_survive_a_late_replay(
     """The excluded commands have bugs in Valkey or Redis itself, which the manual lists."""
     loses_fields = find_program().known_bug is not None
     replay_round = Round(
-        1, frozenset({"bitfield", *(FIELD_EXPIRY_COMMANDS if loses_fields else ())})
+        seed=1, without=frozenset({"bitfield", *(FIELD_EXPIRY_COMMANDS if loses_fields else ())})
     )
     next_primary = KeeperProcess(["--config", cluster.config_path, "--name", valkey_name])
 

@@ -209,6 +209,7 @@ def test_a_lost_answer_does_not_cost_the_leader_key(
 
     assert a.attempt_to_acquire_leader()
     assert a.delete_leader(LEADER)
+    # All requests use one client id.
     assert len({proposal[0] for proposal in cluster.servers[SERVER].proposals()}) == 1
 
 
@@ -262,7 +263,7 @@ def test_the_last_patroni_to_stop_does_not_wait_long_for_a_majority() -> None:
         timeouts.append(timeout_seconds)
         raise UnknownOutcomeError("no majority")
 
-    connection = Connection(unanswered, 1000)
+    connection = Connection(unanswered, 1000)  # With a retry_timeout of 1000 s.
     connection.is_stopping = True
     for _ in range(3):
         with pytest.raises(UnknownOutcomeError), connection.call(is_critical=False):

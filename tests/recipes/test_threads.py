@@ -127,7 +127,7 @@ def test_threads_that_share_an_object_enter_one_at_a_time(
     before = set(threading.enumerate())
 
     def work(_: int) -> None:
-        with shared as token:
+        with shared as token:  # A fencing token.
             tokens.append(token)
             store.get("anything")
             tokens.append(token)

@@ -42,6 +42,7 @@ def move_b(server: MessengerHarness, *, birth: str = "new", peer: str = "10.0.0.
 
 def sync_from_b(**fields: Any) -> Envelope:
     """Return a position report from B, by default at the same link as A."""
+    # `votes_from` is the first link on which the sender may vote.
     return to_a(Sync(votes_from=0), **{"chain_id": CHAIN_ID, "instance": 5, **fields})
 
 
@@ -57,7 +58,7 @@ def probe_reply(server: MessengerHarness, first: Envelope) -> Envelope:
     probe = decode_envelope(server.reactor.sent_datagrams[-1][0]).message
     assert isinstance(probe, WhereAreYou)
     reply = IAmAt(
-        asked_in=probe.birth,
+        asked_in=probe.birth,  # Echoes the probe, to identify what is answered.
         birth="its-birth",
         newborn=False,
         may_have_voted_on=first.instance,
@@ -194,6 +195,7 @@ def test_an_unknown_peer_on_tcp_is_answered_at_the_port_that_it_names() -> None:
     server = server_at(tcp_only=True)
     connection = server.port.connect(NEW_ADDRESS[0])
     assert connection is not None
+    # A probe's `birth` field ends with a nonce and the port in hexadecimal.
     probe = replace(sync_from_b(sender="D"), message=WhereAreYou(birth=f"born.mark.{7109:04x}"))
 
     connection.receive(framed(encode_envelope(probe)))

@@ -135,6 +135,7 @@ def test_hello_to_the_right_server_is_answered() -> None:
     connection.dataReceived(request("MULTIPAXOS", "HELLO", "main", "A") + request("PING"))
     connection.dataReceived(request("MULTIPAXOS", "HELLO"))
 
+    # The reply to HELLO is the number of the link in progress.
     assert transport.take() == b":7\r\n+PONG\r\n:7\r\n"
 
 
@@ -249,6 +250,7 @@ def test_a_half_closed_connection_without_a_request_is_closed() -> None:
     service = ManualServer()
     idle, idle_transport = service.connect()
     watching, watching_transport = service.connect()
+    # The stream of changes starts at a position: a link, and the index of a change in it.
     watching.dataReceived(request("MULTIPAXOS", "WATCH", "7", "0"))
     service.clock.advance(0)
 
@@ -380,7 +382,7 @@ def test_status_and_history_are_answered_locally(monkeypatch: pytest.MonkeyPatch
     client = cluster.connect()
     for number in range(4):
         client.ask("SET", number)
-    link = cluster.server.instance
+    link = cluster.server.instance  # The link in progress.
 
     assert json.loads(client.ask("MULTIPAXOS", "STATUS"))["uid"] == "A"
     assert len(json.loads(client.ask("MULTIPAXOS", "HISTORY", 3))) == 3
@@ -400,6 +402,7 @@ def test_members_are_listed_locally_and_changed_through_the_chain(
     connection.dataReceived(request("MULTIPAXOS", "members", "check"))
     assert transport.take() == b"$7\r\n[False]\r\n$6\r\n[True]\r\n"
 
+    # "3" is the link of the last membership change that the operator has seen.
     connection.dataReceived(request("MULTIPAXOS", "MEMBERS", "remove", "3", "B"))
     assert service.pending_commands() == [("MULTIPAXOS", "MEMBERS", "REMOVE", "3", "B")]
 
@@ -870,7 +873,7 @@ def test_watchers_are_notified_later_and_get_batched_changes() -> None:
 
 
 def test_an_out_of_memory_error_reaches_a_proxy_without_its_code() -> None:
-    """Proxies up to release 0.8 cannot decode the code, so splitting must work without it."""
+    """Redis proxies up to release 0.8 cannot decode the code, but must split a refused batch."""
     answer = Answer.from_outcome(1, STATE_EXCEEDS_MEMORY)
 
     assert answer.code is None

@@ -305,6 +305,7 @@ def test_an_integer_of_a_thousand_digits_is_refused(tmp_path: Path) -> None:
 def test_the_clock_rate_error_may_be_zero(tmp_path: Path) -> None:
     path = write_config(tmp_path, f"{CLUSTER_LINE}{SERVER_A}[settings]\nclock_rate_error = 0\n")
 
+    # The master then uses its whole lease, with no margin for clock drift.
     assert load_config(path).settings.held_lease_seconds == Settings().lease_seconds
 
 

@@ -5,7 +5,7 @@ A master may propose a link before the previous link is decided. A follower's ac
 proposal is an early vote, and names the preceding proposal by its tag (a unique id).
 
 A birth is an incarnation id, the founding is the chain's first link, and the charter holds the
-members and replicated settings (rules).
+members and replicated settings (rules). ``instance`` is the number of the link in progress.
 """
 
 from contextlib import closing

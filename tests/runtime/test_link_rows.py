@@ -170,6 +170,7 @@ def test_an_acceptance_above_the_promise_is_damage(tmp_path: Path) -> None:
         disk.save(with_accepted(Save(state=initial_state()), SET_1, number=2))
     (incarnation_checksum,) = query_rows(tmp_path, "SELECT checksum FROM life")
     (link_checksum,) = query_rows(tmp_path, "SELECT checksum FROM links")
+    # The columns: save count, instance, promised proposal id, and accepted proposal id.
     checksum = row_checksum((1, 0, 1, "A", 2, "A"), incarnation_checksum + link_checksum).hex()
 
     query_rows(tmp_path, f"UPDATE votes SET promised_number = 1, checksum = x'{checksum}'")  # noqa: S608

@@ -85,6 +85,7 @@ class EncryptedCluster(Cluster):
         membership = self.servers["A"].replica.snapshot.charter
         assert membership is not None
         verb, *rest = arguments
+        # `since` is the link of the last membership change, and guards against concurrent changes.
         command = f"MULTIPAXOS MEMBERS {verb} {membership.since} {' '.join(rest)}"
         assert not isinstance(self.ask(command, "A"), Exception)
         self.run(3)
@@ -249,6 +250,7 @@ def test_messages_and_removal_notices_under_a_retired_key_are_dropped(
     server = cluster.servers["A"]
     source = SERVERS["D"].peer.endpoint
     chain = server.replica.chain_id
+    # `succeeds` names the replaced chain, and `births` are incarnation ids.
     notice = RemovalNotice(cluster="main", chain="new", succeeds=chain, link=10**15, births=())
     (retired,) = read_retired(cluster.directory / "A/cluster.key")
     encrypted = [

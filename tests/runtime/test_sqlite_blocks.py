@@ -306,6 +306,7 @@ class KeyedValues(StateMachine):
 
     kind = "boxes"
     is_keyed = True
+    # The syntax of each command.
     forms: ClassVar = {
         "PUT": CommandForm(usage="PUT key kind", arguments_min=2, arguments_max=2, first_key=0),
         "TOUCH": CommandForm(usage="TOUCH key", arguments_min=1, arguments_max=1, first_key=0),

@@ -3,7 +3,8 @@ Tests the stream of key changes that a server sends to a watching client.
 
 The client gets each change once and in order, as ["change", link, offset in the link, key, value].
 A heartbeat is ["beat", link in progress]. If the server's bounded change log lacks some changes,
-the stream ends with ["gap", last missing link]. The key None stands for the whole state.
+the stream ends with ["gap", last missing link]. The key None stands for the whole state. A
+``ChangeLog`` is created with the number of its first link.
 """
 
 import json
@@ -41,7 +42,7 @@ class Watcher:
         key: str | None = None,
         *,
         prefix: str = "",
-        version: int = 2,
+        resp_version: int = 2,
         call_soon: Callable[[Callable[[], None]], None] = lambda action: action(),
     ) -> None:
         self.clock = Clock()
@@ -54,7 +55,7 @@ class Watcher:
             StreamChanges(position=position, key=key, prefix=prefix),
             clock=self.clock,
             instance=lambda: 7,
-            encoding=resp.Encoding(version),
+            encoding=resp.Encoding(resp_version),
             write=self._write,
             on_gap=self._on_gap,
             call_soon=call_soon,
@@ -90,7 +91,7 @@ def test_past_and_new_changes_are_sent_in_order() -> None:
 
 def test_a_watch_on_a_key_gets_only_that_key() -> None:
     log = ChangeLog(1)
-    watcher = Watcher(log, ChangePosition(0, END_OF_LINK), "k", version=3)
+    watcher = Watcher(log, ChangePosition(0, END_OF_LINK), "k", resp_version=3)
     record_changes(log, 1, ("j", "1"), ("k", "2"), ("k", None))
 
     assert watcher.received == [["change", 1, 1, "k", "2"], ["change", 1, 2, "k", None]]

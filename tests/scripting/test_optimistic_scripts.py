@@ -87,7 +87,7 @@ def test_scripts_of_one_batch_fail_independently() -> None:
     scripts = (
         "redis.call('set', 'new', ('x'):rep(2e6))",
         "return ('x'):rep(2^30)",
-        INCREMENT_SCRIPT + "-- slow",
+        INCREMENT_SCRIPT + "-- slow",  # The test harness makes such a script take longer.
     )
     clients = {script: cluster.connect() for script in scripts}
     for script, client in clients.items():

@@ -3,7 +3,8 @@ Tests that randomized simulations find each deliberate bug, and report nothing w
 
 A bug must violate an invariant that it declares (``breaks``), or ``STEPS_ALLOWED``, the check
 against the formal specification. ``FIRST_SEEDS`` has the seed at which the search for a bug begins.
-A plan's ``state`` names the state machine.
+A plan's ``state`` names the state machine. Strings such as "own-value" are the names of bugs, which
+``BUGS`` describes.
 """
 
 from dataclasses import replace

@@ -34,6 +34,7 @@ def count_increments(run: RandomRun) -> tuple[int, int, int]:
     """Return the numbers of acknowledged, submitted and applied increments."""
     calls = [call for call in run.cluster.calls.values() if call.command[0] == "INCR"]
     acknowledged = sum(isinstance(call.outcome, Chosen) for call in calls)
+    # The checker's reference model keeps the state after each prefix of the chain.
     counters = run.cluster.invariants.applied.model.prefixes[-1].value
     return acknowledged, len(calls), sum(map(int, counters.values()))
 
@@ -57,6 +58,7 @@ def test_a_counter_matches_the_acknowledged_increments(master: bool, sessions: i
             founded=seed > 1,
         )
         run = RandomRun(plan)
+        # Count the requests that were answered by a server other than the first one tried.
         retried += run.play().answered_elsewhere
 
         acknowledged, submitted, applied = count_increments(run)

@@ -44,6 +44,7 @@ def test_a_replay_may_be_almost_as_old_as_the_run(
 
     run.play()
 
+    # Each match pairs the events in which a message was sent and was delivered or lost.
     events = run.cluster.trace.events
     ages = [
         events[match.ended].seconds - events[match.sent].seconds

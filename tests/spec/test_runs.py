@@ -5,6 +5,8 @@ The refinement checker maps the servers' actions to those steps. The "windows" p
 links in flight, so that some get ``early`` (pipelined) votes.
 
 In a ``RunPlan``, ``focus`` is the fault profile. In the simulator, ``founded`` skips the bootstrap.
+``spares`` are extra servers that join and leave. ``rules.World`` is the specification's state, with
+a method for each step.
 """
 
 from collections import Counter
@@ -70,7 +72,9 @@ def test_what_is_assumed_and_proved_is_true_after_a_run(monkeypatch: pytest.Monk
         invariants.Link: links,  # type: ignore[attr-defined]
         invariants.Server: servers,  # type: ignore[attr-defined]
         invariants.Quorum: [frozenset(q) for n in sizes for q in combinations(servers, n)],  # type: ignore[attr-defined]
+        # The lease renewals that servers have requested or granted.
         invariants.Renewal: {r for s in servers for r in s.asked | s.granted},  # type: ignore[attr-defined]
+        # No proposal, the master's reserved number, and the numbers of all Accepts.
         ProposalID: {rules.NONE, rules.ONE, *chain.from_iterable(v.requests for v in links)},
     }
     monkeypatch.setattr(invariants, "every", domains.__getitem__)

@@ -44,6 +44,7 @@ from multipaxos.instruments.simulation.disks.disk import CrashPoint
 from multipaxos.machines.charter import admit_command
 from multipaxos.speed.group_commit import DECIDED_LINKS_MAX, GroupCommit
 
+# The other mixins handle lost disks ("rejoin"), catch-up ("sync") and retries ("resolution").
 WITH_GROUP_COMMIT = compose(("rejoin", "sync", "resolution", "group-commit"))
 MASTER_WITH_GROUP_COMMIT = compose(("master", "lease", "resolution", "group-commit"))
 A1, A2, B3 = ProposalID(1, "A"), ProposalID(2, "A"), ProposalID(3, "B")
@@ -211,7 +212,7 @@ def test_other_durable_changes_are_saved_at_once() -> None:
     outbox = server.decide(link_of(admission))
 
     assert outbox.save is not None
-    assert outbox.save.state.votes_from == 2
+    assert outbox.save.state.votes_from == 2  # The first link on which it may vote.
 
 
 # -------------------------------------------------------------------------- sending before the save
@@ -263,6 +264,7 @@ def test_a_masters_accept_precedes_the_save_although_nothing_was_promised() -> N
     outbox = server.write("x")
 
     assert [envelope.message for envelope in before_save(outbox).send] == [
+        # `since` is the link that was in progress when the request was first sent.
         Accept(proposal_id=A1, value=link_of(write("x", since=2)))
     ] * 2
     assert outbox.save is not None

@@ -8,7 +8,8 @@ master, and needs no Prepare. Two timers alternate between the current lease and
 A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
 outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap, ``weather`` is
 the network model, and ``trusting()`` lists the lease holders. A bid is a proposal to become or stay
-master and ``paxos.wish`` is the value that a server wants to propose.
+master; its field ``bid`` is a unique id. ``paxos.wish`` is the value that a server wants to
+propose.
 """
 
 from functools import partial
@@ -47,6 +48,7 @@ from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.strategies.master import MasterLease
 
+# "lease" makes a server respect the leases of others, and "resolution" retries rounds.
 REPLICA_CLASS = compose(("master", "lease", "resolution"))
 A1 = ProposalID(1, "A")
 A2 = ProposalID(2, "A")
@@ -183,6 +185,7 @@ def test_a_master_goes_straight_to_accept() -> None:
     outbox = server.write("x")
 
     assert sent(outbox, Prepare) == []
+    # `since` is the link that was in progress when the request was first sent.
     link = link_of(write("x", since=2))
     assert sent(outbox, Accept) == [(uid, Accept(proposal_id=A1, value=link)) for uid in "BC"]
     assert outbox.save is not None
@@ -253,7 +256,7 @@ def test_number_1_is_used_only_once_in_an_instance() -> None:
     server = Candidate()
     server.elect()
     server.write("x")
-    assert not server.replica.is_untouched
+    assert not server.replica.is_untouched  # It has proposed or promised in this instance.
     for uid in "BC":
         server.receive(Nack(acceptor=uid, proposal_id=A1, promised_id=B2), sender=uid)
 
@@ -270,7 +273,7 @@ def test_under_a_master_a_link_takes_one_round_trip() -> None:
 
     assert link_of_call(call) > 0
     counts = message_counts(cluster, since=since)
-    # The others are told soon, if no further request tells them.
+    # A Sync (position report) announces the decision, unless another request follows.
     assert set(counts) == {"Accept", "Accepted", "Sync"}
     assert counts["Accept"] == 2
 
@@ -388,6 +391,7 @@ def test_a_catch_up_gives_no_lease() -> None:
     server.receive_promise()
     winning_bid = server.bid
 
+    # Install a peer's snapshot, and continue at link 4.
     server.replica.install(4, LEGACY_LINK_0, Snapshot(master=winning_bid))
     outbox = server.replica.take_outbox()
 
@@ -682,7 +686,7 @@ def test_a_partitioned_masters_lease_ends_before_the_next_lease_begins(seed: int
         seed=seed,
         strategies=WITH_MASTER,
         founded=True,
-        rates={"A": 0.99, "B": 1.01, "C": 1.0},
+        rates={"A": 0.99, "B": 1.01, "C": 1.0},  # Clock speeds.
     )
     cluster.start()
     cluster.run_for(5.0)

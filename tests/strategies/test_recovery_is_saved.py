@@ -70,11 +70,13 @@ def test_loading_gives_the_recovered_state(
         loaded = storage.load()
     assert loaded == server.replica.saved
     assert loaded is not None
+    # The new chain numbers its links from the wall clock, so that they exceed the old chain's.
     assert (loaded.snapshot.value, loaded.instance > NOW_MICROSECONDS) == ("x", True)
 
 
 def test_state_that_an_earlier_version_saved_badly_can_be_recovered_again() -> None:
     """The state has the new link 0 but the old members, and it is the only copy of the data."""
+    # `succeeds` names the replaced chain. `votes_from` is the first link that A may vote on.
     founding = replace(
         LEGACY_LINK_0, chain_id="chain-2", founders=(("A", "new"),), succeeds="chain-1"
     )

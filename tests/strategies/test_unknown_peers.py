@@ -49,6 +49,7 @@ def cluster_grown_from_a(strategies: tuple[str, ...]) -> SimulatedCluster:
         config = cluster.servers["A"].replica.snapshot.charter
         assert config is not None
         addresses = (f"{uid}:1", f"{uid}:2")
+        # `since` is the link of the last membership change, and guards against concurrent changes.
         cluster.submit("A", ("MULTIPAXOS", "MEMBERS", "ADD", str(config.since), uid, *addresses))
         cluster.run_for(5)
     assert cluster.servers["A"].replica.voters == ("A", "B", "C")
@@ -194,6 +195,7 @@ def test_server_that_was_away_asks_a_member_added_since(link: int, asks: bool) -
 
     outbox = server.receive(WhereAreYou(birth="birth-of-D"), sender="D", instance=link)
 
+    # A Sync reports the sender's position, so that a peer that is ahead helps it to catch up.
     assert sent(outbox, Sync) == [("D", Sync(votes_from=0))] * asks
 
 

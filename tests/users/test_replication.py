@@ -130,7 +130,7 @@ def test_a_new_chain_takes_the_newest_file(tmp_path: Path, old: str, stale: str)
 
 
 def test_the_newest_unversioned_file_wins_at_the_upgrade(tmp_path: Path) -> None:
-    """Before version 9, a downgrade is still possible, so each server uses only its own file."""
+    """Before state machine version 9, each server uses its own file, to allow a downgrade."""
     cluster = ClusterWithUserFiles(tmp_path, {}, version=8)
     cluster.stop("ABC")
     cluster.write_file("AC", handwritten_file("leaver"))
@@ -139,6 +139,7 @@ def test_the_newest_unversioned_file_wins_at_the_upgrade(tmp_path: Path) -> None
     cluster.run(10)
     assert cluster.servers_accepting("leaver") == "AC"
 
+    # Change a replicated setting. The command names the link of the charter's last change.
     since = json.loads(cluster.server.status())["charter_since"]
     cluster.as_admin("MULTIPAXOS", "RULES", "SET", since, "machine_version", 9)
     cluster.run(RELOAD_SECONDS)
@@ -200,7 +201,7 @@ def test_a_long_file_reaches_a_server_without_state(tmp_path: Path) -> None:
     cluster = ClusterWithUserFiles(tmp_path, {"AB": large_file, "C": OLD_FILE})
     cluster.forget_links()
 
-    cluster.restart("C", None)
+    cluster.restart("C", state=None)
     cluster.run_until_serving()
 
     assert cluster.servers_accepting("leaver") == ""
@@ -219,7 +220,7 @@ def test_password_hashes_never_leak_and_no_client_can_set_users(tmp_path: Path) 
 
     history = cluster.as_admin("MULTIPAXOS", "HISTORY", 999)
     status = cluster.as_admin("MULTIPAXOS", "STATUS")
-    backup = b"".join(backup_chunks(cluster.server.replica, 10**6)).decode()
+    backup = b"".join(backup_chunks(cluster.server.replica, chunk_characters=10**6)).decode()
     for prefix in (["MULTIPAXOS"], ["MULTIPAXOS", "PROPOSE", "c", 1, 0, "MULTIPAXOS"]):
         assert cluster.as_admin(*prefix, *arguments).startswith("-ERR")
     cluster.stop("ABC")

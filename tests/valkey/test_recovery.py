@@ -9,6 +9,7 @@ deletion notice that says which file to import.
 In the simulation, ``keys`` are the cluster's keys, and a new ``chain`` id means a restored or new
 cluster. ``write`` returns all of Valkey's data, and an empty value deletes a key. The key
 ``poison`` crashes a standby's Valkey, and the key ``unloadable`` corrupts a snapshot.
+``valkey.values`` is Valkey's configuration.
 """
 
 from io import BytesIO

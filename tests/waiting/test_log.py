@@ -72,6 +72,7 @@ def test_servers_log_the_removal_of_the_master(
     caplog.set_level(logging.INFO, "multipaxos")
     old = cluster.master
 
+    # 0 is the link of the last membership change, and guards against concurrent changes.
     cluster.ask(f"MULTIPAXOS MEMBERS REMOVE 0 {old}")
     cluster.run(2)
 

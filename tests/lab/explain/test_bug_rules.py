@@ -58,6 +58,7 @@ propose A x
 deliver A->B Prepare, B->A Promise, A->B Accept
 """
 
+# The bug, the scenario or script, the kind of event, and a part of its explanation.
 CASES = [
     ("own-value", "04_value_survives_its_proposer", "sent", 'Yet C asks for "z".'),
     ("silent-promise", "04_value_survives_its_proposer", "promised", "does not report it."),
@@ -127,6 +128,7 @@ def test_a_broken_rule_is_explained_even_without_a_bug(
     run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
     """A trace from another implementation names no bug."""
+    # With the bug "own-value", a proposer ignores the values that promises report.
     script = script_without_expectations("04_value_survives_its_proposer")
     events, _ = run_and_explain(f"bug own-value\n{script}")
     header = events[0]
@@ -212,7 +214,7 @@ def test_a_proposals_explanation_names_a_vote_that_a_promise_omitted(
 def test_a_proposal_against_the_rules_is_marked(
     run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """Otherwise the lab's game would claim that the rules required the proposal."""
+    """Otherwise the lab would claim that the rules required the proposal."""
     script = script_without_expectations("04_value_survives_its_proposer")
 
     _, explanation = run_and_explain(f"bug own-value\n{script}")

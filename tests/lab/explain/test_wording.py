@@ -285,6 +285,7 @@ def test_a_refused_accept_is_explained_with_the_phase_2_quorum_size(
 def test_a_value_that_looks_like_a_message_stays_a_value(
     run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
+    # "automatic" makes the network deliver messages without further commands.
     run = run_and_explain(
         "seed 3\nmaster\nautomatic\nadvance 5s\n"
         + "".join(f"propose {uid} Prepare\nadvance 1s\n" for uid in "ABC")
