@@ -45,8 +45,8 @@ def pytest_configure(config: pytest.Config) -> None:
     Reset what was inherited from the shell, for this process and those that the tests start.
 
     A shell's background job ignores SIGINT and SIGQUIT, which the tests send. SIGHUP stays ignored
-    under ``nohup``, so a test that sends it uses ``sighup_disposition``. Without bytecode caching,
-    each process would compile the whole project again.
+    under ``nohup``, so a test that sends it must reset it. Without bytecode caching, each process
+    would compile the whole project again.
     """
     config.addinivalue_line(
         "markers",
@@ -58,7 +58,8 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     for name in ("CONFIG", "PEERS", "ME", "SECRET", "STATE_DIR", "STOPPED"):
         os.environ.pop(f"MULTIPAXOS_{name}", None)  # They may name a cluster with real data.
-    os.environ["XDG_STATE_HOME"] = tempfile.mkdtemp()  # Clients record cluster recoveries there.
+    # Clients record there that a cluster was re-created, from a backup or after quorum loss.
+    os.environ["XDG_STATE_HOME"] = tempfile.mkdtemp()
     atexit.register(shutil.rmtree, os.environ["XDG_STATE_HOME"], ignore_errors=True)
     for name in ("WORKER", "WORKER_COUNT", "TESTRUNUID"):
         os.environ.pop(f"PYTEST_XDIST_{name}", None)  # Some tests start a pytest of their own.
@@ -80,7 +81,7 @@ def _is_usable_temp_root(directory: str) -> bool:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Keep the umask, which importing Patroni changes: some tests make files for another user."""
+    """Undo the umask that importing the library Patroni sets: tests make files for other users."""
     os.umask(umask := os.umask(0o077))
     try:
         return (yield)
@@ -187,7 +188,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture(autouse=True, scope="session")
 def _separate_streams() -> Iterator[None]:
-    """For `make oldest`, let click 8.1 capture stderr apart from stdout, as later releases do."""
+    """Let click 8.1, the oldest that we support, capture stderr apart from stdout."""
     with pytest.MonkeyPatch.context() as patch:
         if hasattr(CliRunner(), "mix_stderr"):
             patch.setattr(

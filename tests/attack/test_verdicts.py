@@ -157,6 +157,7 @@ def test_every_claim_about_an_anomaly_is_true() -> None:
             prefix = without_replies(begun, culprit.returned_at + 1)
             assert not is_linearizable(prefix)
             check_reason(reason, culprit, prefix)
+            # Count the kinds of reason by their first four letters.
             reasons[re.sub(r"c\d+'s.*", "call", reason)[:4]] += 1
 
     assert {*reasons} == {"clie", "no c", "call", "that", "duri"}
@@ -205,7 +206,7 @@ def test_a_proposal_that_is_never_decided_is_not_said_to_be_slow(tmp_path: Path)
     mistake = MISTAKES["leader leaves gaps"]._replace(edits=edits)
     command = write_solution(tmp_path, "leader.py", mistake)
 
-    run = run_attack(command, 6, only_run=1, shrinks=False).last_run
+    run = run_attack(command, milestone=6, only_run=1, shrinks=False).last_run
 
     assert str(run.violation).startswith("Progress: ")
 
@@ -219,7 +220,7 @@ def test_long_labels_do_not_overwrite_the_diagram_s_lifelines(tmp_path: Path, wi
         self.show(log=body["log"])
         self.decided(1, body["value"])
     """
-    run = run_attack(write_server(tmp_path, methods), 4).last_run
+    run = run_attack(write_server(tmp_path, methods), milestone=4).last_run
 
     header, *rows, _ = draw_text(build_scene(run), width=width, wraps=True).plain.splitlines()
 

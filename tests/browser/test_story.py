@@ -61,7 +61,7 @@ def test_navigation_works_and_a_wrong_answer_returns_to_its_question(page: Page)
 
     go_to_frame(page, "3.5")
     page.click('[data-answer="z"]')
-    wait_for_frame(page, "3.5b1")
+    wait_for_frame(page, "3.5b1")  # The first frame of the wrong answer's branch.
     assert len(page.find_all(".is-wrong .star")) == 2
     page.click("#next")
     wait_for_frame(page, "3.5")
@@ -113,7 +113,7 @@ def test_a_solution_is_narrated_step_by_step_before_the_verdict(page: Page) -> N
     assert "Server B keeps the ticket for x" in page.run_js("return picture.ariaLabel")
     page.wait(lambda: "Here the rule is missing" in page.text("#words"), "the second step")
     assert "twice" not in page.text("#words")
-    page.click("[data-hand=on]")
+    page.click("[data-hand=on]")  # Go on to the next step.
 
     page.wait(lambda: "The ticket is sold twice" in page.text("#words"), "the verdict")
 
@@ -142,13 +142,14 @@ def test_text_stays_readable_with_five_servers_on_a_short_phone(page: Page) -> N
     assert page.run_js(SMALLEST_FONT_JS) >= 10
 
     go_to_frame(page, "9.9")
-    make_move(page, "[aria-label^='A to B']", "copy")
+    make_move(page, "[aria-label^='A to B']", "copy")  # Deliver a duplicate.
     assert page.run_js(SMALLEST_FONT_JS) >= 10
 
 
 def test_majorities_and_sliders_can_be_dragged(page: Page) -> None:
     open_story(page, "#1.6")
     page.click("[data-count='7']")
+    # Each band encloses a majority of servers, one for the value x and one for z.
     page.drag(".band.is-x", (0.5, 0.1), (0.1, 0.1))
     page.run_js("document.querySelector('.band.is-z').focus()")
     page.press_following_focus(*3 * [page.keys.ARROW_RIGHT])
@@ -170,6 +171,8 @@ def test_a_frame_shows_its_code_on_request(page: Page) -> None:
     assert page.text("#code pre").startswith("def receive_prepare(")
 
 
+# #say holds the caption and the answers, #way is the navigation bar, and a .card shows a server's
+# state. An .outline surrounds a group of servers.
 LAYOUT_FLAWS_JS = """
 const [frames, done] = arguments;
 const all = (selector) => [...document.querySelectorAll(selector)];
@@ -274,6 +277,7 @@ def test_the_story_works_with_a_keyboard_and_a_screen_reader(page: Page) -> None
 
 
 def test_a_message_arrives_before_its_effect_unless_motion_is_reduced(page: Page) -> None:
+    # .is-pointed is the outline around the servers that a frame highlights.
     first_picture = """
         const done = arguments[0];
         const look = () => [
@@ -292,6 +296,7 @@ def test_a_message_arrives_before_its_effect_unless_motion_is_reduced(page: Page
     page.find(".is-pointed ~ .choice .star")
 
 
+# #spacetime is the lab's message sequence diagram.
 IS_DECISION_VISIBLE_JS = """
 const star = document.querySelector("#spacetime [data-decision]").getBoundingClientRect();
 const view = document.querySelector("#spacetime .st-scroll").getBoundingClientRect();

@@ -65,6 +65,7 @@ class RecursiveMachine(StateMachine):
 
     @override
     def upgraded(self, state: Any) -> State:
+        """Stand in for converting a state from the machine's previous version."""
         return descend(state)
 
 
@@ -96,7 +97,7 @@ def test_the_other_methods_get_the_same_stack_depth() -> None:
 
     assert descend(limit - 300, lambda: machine.summary(limit - 50)) == "fine"
     assert descend(limit - 300, lambda: machine.upgraded(limit - 50)) == 0
-    assert machine.summary(limit) == "deep"
+    assert machine.summary(limit) == "deep"  # A failed summary falls back on the machine's kind.
 
 
 def test_a_server_that_cannot_retry_on_a_fresh_stack_stops(monkeypatch: pytest.MonkeyPatch) -> None:

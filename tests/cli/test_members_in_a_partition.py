@@ -35,6 +35,7 @@ def test_admin_commands_skip_a_partitioned_server(
     )
     charter = Charter(members=members, rules=Rules(sessions_max=8), since=0)
     register.snapshots[-1] = replace(register.snapshots[-1], charter=charter)
+    # The "0" is the version of the charter that this change expects (its *since*).
     register.run_as_other_client("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "9")
     for server in register.by_uid.values():
         server.status |= {"phase": "serving", "link": 99}

@@ -49,7 +49,7 @@ def test_pods_are_secured_and_get_no_secret_of_the_operator() -> None:
 
     assert {path.name for path in Path("pods").iterdir()} == {
         *("cluster.toml", "cluster.key", "users.toml", "ca.crt", "server.crt", "server.key"),
-        "revisions",
+        "revisions",  # The folder's revision history, which reveals an outdated copy.
     }
     assert all((config.tls, config.users_file, config.cluster_key_file, config.hold_version))
     assert (config.client_password, clients.client_user) == (None, "app")
@@ -84,6 +84,7 @@ def test_each_pod_is_a_server_of_the_configuration() -> None:
 
 
 def test_the_sidecar_runs_the_proxy_with_the_clients_files() -> None:
+    """The sidecar is our Redis proxy, which forwards an application's commands to the servers."""
     run(SETUP_COMMAND)
 
     pod = yaml.safe_load(read_all_files()["main/clients/sidecar.yaml"])["spec"]["template"]["spec"]
@@ -105,7 +106,7 @@ def test_only_a_new_configuration_restarts_the_pods() -> None:
     config = Path("main/cluster.toml")
 
     run("users main/users.toml remove app")
-    run("setup main --renew")
+    run("setup main --renew")  # Issues new certificates.
     assert spec_of("StatefulSet") == first
     assert "users.app" not in Path(str(mount_secret("pods").users_file)).read_text()
     config.write_text(config.read_text().replace("/state", "/monday"))

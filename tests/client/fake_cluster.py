@@ -222,7 +222,7 @@ def _is_watched(keys: tuple[str, ...], changed: str) -> bool:
 
 
 class NewestVersionMachine(PipelinedMachine):
-    """A state machine that runs its newest version, whichever version the chain asks for."""
+    """Wraps a state machine to run command batches, always in the machine's newest version."""
 
     @override
     def of_version(self, version: int) -> StateMachine:
@@ -234,13 +234,14 @@ class FakeCluster:
     Servers at *endpoints* that share one chain, in which every proposal is chosen at once.
 
     ``links`` holds the key changes of each link, starting with an empty link 0. ``chain`` is the
-    chain's id, and ``predecessor_chain`` is the id of the chain that it replaced in a recovery. The
-    member list reports each member at link 1, unless ``link_by_member`` overrides that.
+    chain's id, and ``predecessor_chain`` is the id of the chain that it replaced after quorum loss.
+    The member list reports each member at link 1, unless ``link_by_member`` overrides that.
     """
 
     def __init__(
         self, *endpoints: Endpoint, machine: StateMachine | None = None, sessions_max: int = 256
     ) -> None:
+        # The default state machine, Register, holds a value that needs no key.
         self.machine = NewestVersionMachine(machine or Register())
         self.sessions_max = sessions_max
         self.links: list[tuple[Any, ...]] = [()]

@@ -214,6 +214,7 @@ def test_values_too_large_for_one_batch_reply_still_reach_their_callers(concurre
         texts = results(
             await execute_concurrently(value, [("GET", f"k{number}") for number in range(12)])
         )
+        # A proposal's command starts at index 3. A batch is sent as a MULTIPAXOS subcommand.
         batches = [
             proposal for proposal in cluster.servers[A].proposals() if proposal[3] == "MULTIPAXOS"
         ]
@@ -397,6 +398,7 @@ def test_coalesced_calls_are_linearizable(seed: int, concurrency: str) -> None:
 
     async def main(cluster: SocketCluster, value: Any) -> None:
         for server in cluster.servers.values():
+            # An empty scripted reply stands for no fault.
             server.scripted_replies.extend(
                 rng.choices([LOSE_REPLY, DROP_REQUEST, b""], [1, 1, 3], k=60)
             )

@@ -101,6 +101,7 @@ def test_a_call_that_gets_no_session_is_reported_as_not_sent() -> None:
         done, holders = await occupy_all_sessions(value)
 
         with pytest.raises(NotReachableError, match="all 2 connections"):
+            # Without a key, set() writes the cluster's single default value.
             await value.set("x", timeout_seconds=0.001)
         waiting = asyncio.create_task(value.set("x", timeout_seconds=100))
         await asyncio.sleep(0)

@@ -69,6 +69,7 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def apply_change(state: Entries, change: Callable[[Keyspace], object], time: int = 0) -> Entries:
     """Return *state* after a *change* at *time*."""
+    # The encoding determines how binary data is stored in strings.
     keyspace = Keyspace(state, time, CURRENT_ENCODING)
     change(keyspace)
     after = keyspace.finish()
@@ -227,7 +228,7 @@ def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
     state = Map[str, Any]()
     size = 0
     for step in range(200):
-        keyspace = Keyspace(state, 0, CURRENT_ENCODING)
+        keyspace = Keyspace(state, time=0, encoding=CURRENT_ENCODING)
         named_keys = [
             key
             for _ in range(tester.rng.choice([1, 1, 3]))
@@ -247,6 +248,7 @@ def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
         )
         assert_no_page_is_leaked(state)
         if step % 20 == 0:
+            # Convert to JSON data and back, as saving and loading do.
             saved = freeze(thaw(state))
             assert (saved, size_of(saved)) == (state, size)
 

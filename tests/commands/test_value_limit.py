@@ -1,10 +1,8 @@
 """
 The keyspace enforces the limit on value sizes, even for commands that do not check it.
 
-``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
-version must never change its behavior. ``Register`` is the variant that also has a value without a
-key. ``forms`` declares a machine's commands. ``bounded`` injects a server's limit into a command,
-and ``dated`` injects the time of day. ``ACQUIRE`` and ``RELEASE`` are our own lock commands.
+``Dictionary`` and ``Register`` are the state machines that execute Redis commands. They are
+versioned, and a released version must never change its behavior.
 """
 
 from typing import Any
@@ -51,7 +49,8 @@ def _with_unchecked_commands(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, declaration in UNCHECKED_COMMANDS.items():
         monkeypatch.setitem(COMMANDS, name, declaration)
         for machine in (Dictionary, Register):
-            monkeypatch.setitem(machine.forms, name, declaration.form)
+            command_signatures = machine.forms
+            monkeypatch.setitem(command_signatures, name, declaration.form)
 
 
 @pytest.mark.no_coverage
@@ -60,7 +59,7 @@ def _with_unchecked_commands(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_value_limit_holds_for_a_command_that_does_not_check_it(path: str, limit: int) -> None:
     store = SimulatedStore(quota_mib=9, value_bytes_max=limit)
     store.send([(b"SET", b"a", b"old")])
-    send = REQUEST_PATHS[path]
+    send = REQUEST_PATHS[path]  # Sends commands in one way, such as in a transaction.
 
     (refused,) = send(store, [(b"PAD", b"%d" % (limit // 3 + 1), b"a", b"b", b"c")])
     assert refused.startswith("ERR the text would be too large")
@@ -88,6 +87,7 @@ def test_an_oversized_value_that_another_server_accepted_can_be_stored(
 
 
 def test_an_oversized_lock_wait_queue_shrinks_but_does_not_grow() -> None:
+    # Our lock commands take the keys of the lock, of its wait queue ("line") and of a queue entry.
     wait_queue = "x:1 " * (VALUE_BYTES_DEFAULT // 4 + 2)
     state = Map({"lock": "held", "line": wait_queue, "line/x:1": ("waitingnext", 9)})
     acquire = ("ACQUIRE", "lock", "line", "line/y:2", "mine", "9")
@@ -106,12 +106,13 @@ def test_the_injected_limit_is_not_a_key_and_is_removed_for_older_versions() -> 
     """Older servers would refuse a command that has the extra argument."""
     machine = Dictionary()
     command = ("COPY", "a", "b")
-    limited = machine.bounded(command, 9)
+    limited = machine.bounded(command, 9)  # Injects a size limit of 9 bytes.
     machine_v4 = machine.of_version(4)
 
     assert (
         machine.bounded(command, VALUE_LIMIT_DEFAULT) == machine_v4.bounded(command, 9) == command
     )
+    # dated() injects the time of day, into commands that need it.
     assert machine.bounded(limited, 9) == machine.dated(limited, 1) == limited != command
     assert machine.keys(machine.bounded(("PAD", "1", "a"), 9)) == ("a",)
     assert downgrade_command(machine_v4, limited) == command

@@ -55,10 +55,10 @@ def test_a_proposer_that_cannot_save_sends_no_prepare() -> None:
 
     call = cluster.submit_write("A", "x")
 
-    assert cluster.manual.held == []
+    assert cluster.manual.held == []  # No message awaits delivery.
     assert not cluster.servers["A"].up
     assert not call.answered
-    assert 1 not in cluster.invariants.chosen
+    assert 1 not in cluster.invariants.chosen  # Link 1 is undecided.
 
 
 @pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])

@@ -20,6 +20,7 @@ SLOW_NETWORK = NetworkModel(delay_seconds_min=0.02, delay_seconds_max=0.04)
 
 @pytest.mark.slow
 def test_a_busy_master_renews_its_lease() -> None:
+    # compose() builds a replica class from mixins, here including master election.
     cluster = RecordingCluster(replica_class=compose(WITH_MASTER), weather=SLOW_NETWORK)
     cluster.start()
     master = cluster.wait_for_master()

@@ -94,7 +94,7 @@ def test_a_read_before_any_write_finds_nothing() -> None:
     cluster = RecordingCluster()
     cluster.start()
 
-    read = cluster.submit("B", ("GET",))
+    read = cluster.submit("B", ("GET",))  # Without a key, GET reads the single replicated value.
     cluster.wait_for(read)
 
     assert read.outcome == Chosen(link=1, result=None)
@@ -162,7 +162,7 @@ def test_nothing_accepted_is_below_every_acceptance() -> None:
             )
 
         assert accept is not None
-        assert accept.value == "2.C"
+        assert accept.value == "2.C"  # str(high)
 
 
 def test_none_cannot_be_proposed() -> None:

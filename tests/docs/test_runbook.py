@@ -26,6 +26,7 @@ BLOCKS = [
 @pytest.mark.parametrize("block", [pytest.param(block, id=block.location) for block in BLOCKS])
 def test_a_block_stops_at_its_first_failure(block: Block, tmp_path: Path) -> None:
     """Otherwise a mistyped backup would be followed by the start of an empty cluster."""
+    # "with_volume" is a shell function that the guides define for Kubernetes.
     for name in ("multipaxos", "ssh", "docker", "kubectl", "with_volume", "cp", "rm", "sleep"):
         (tmp_path / name).write_text(STUB_PROGRAM)
         (tmp_path / name).chmod(0o755)

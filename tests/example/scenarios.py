@@ -27,12 +27,15 @@ def scenario(function: Callable[[Any], None]) -> Callable[[Any], None]:
 
 def start_without_master(example: Any, uids: str = "ABC") -> ExampleCluster:
     """Start *uids* of three servers without a master."""
-    return ExampleCluster(example, example.Server, "ABC", 0, None).start(uids)
+    return ExampleCluster(example, example.Server, "ABC", seed=0, trusted_seconds=None).start(uids)
 
 
 def start_with_master(example: Any) -> ExampleCluster:
     """Start three servers of which A has just become master."""
-    cluster = ExampleCluster(example, example.MasterServer, "ABC", 0, example.TRUSTED_SECONDS)
+    master_lease_seconds = example.TRUSTED_SECONDS
+    cluster = ExampleCluster(
+        example, example.MasterServer, "ABC", seed=0, trusted_seconds=master_lease_seconds
+    )
     cluster.should_drop = lambda sent: isinstance(sent.message, Prepare) and sent.sender != "A"
     cluster.start().run(1)
     cluster.should_drop = lambda _: False
@@ -289,6 +292,7 @@ def a_stray_nack_starts_nothing(example: Any) -> None:
 
     for uid in "BC":
         nack = Nack(acceptor=uid, proposal_id=ProposalID(2, "A"), promised_id=ProposalID(7, "C"))
+        # The arguments are the sender, the link number and the message.
         cluster.hosts["A"].server.receive(uid, 1, nack)
     cluster.run(5)
 
@@ -324,7 +328,7 @@ def one_nack_ends_a_round_if_the_third_server_is_down(example: Any) -> None:
 def a_server_never_syncs_with_itself(example: Any) -> None:
     """Defect 20. A cluster of one works too."""
     three = start_without_master(example)
-    one = ExampleCluster(example, example.Server, "A", 0, None).start()
+    one = ExampleCluster(example, example.Server, "A", seed=0, trusted_seconds=None).start()
 
     one.propose("A", "x")
     for cluster in (three, one):

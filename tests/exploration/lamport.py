@@ -113,6 +113,7 @@ class LamportPaxos(Model[int, str]):
             }
             violation = None
             if len(chosen) > 1:
+                # "I1" is the invariant's number in our manual.
                 violation = InvariantViolation("I1 Agreement", None, f"{sorted(chosen)} are chosen")
             self.verdicts[bits] = violation
         return self.verdicts[bits]

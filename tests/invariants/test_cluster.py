@@ -54,7 +54,7 @@ AT_LINK_1 = DurableState(birth="b", founding=BOOTSTRAP_LINK, instance=1)
 
 
 def write_link(value: str, *, request: str = "r") -> Updates:
-    """Return a link that sets *value*."""
+    """Return a link that sets the single value of a ``Register`` state machine."""
     update = Update(request_id=RequestID(request, 1), command=("SET", value), since=1)
     return Updates(updates=(update,))
 
@@ -207,7 +207,7 @@ def test_voting_again_on_a_link_after_a_disk_loss_is_a_violation() -> None:
     cluster = CheckedCluster()
     cluster.save("A", promised(TWO_A))
     cluster.wipe_disk("A")
-    cluster.save("A", votes_from=3)
+    cluster.save("A", votes_from=3)  # It must abstain from all links before link 3.
 
     with pytest.raises(InvariantViolation, match=r"A votes on 3.C although it has lost its memory"):
         cluster.save("A", promised(THREE_C))
@@ -271,6 +271,7 @@ def test_an_answer_for_a_link_that_holds_something_else_is_a_violation() -> None
     outcome = Chosen(link=1, result=True)
     mine, other = (Answer(request_id=RequestID(r, 1), outcome=outcome) for r in ("rx", "ry"))
 
+    # *earlier* is the outcome of a previous reply to the same request, if any.
     cluster.invariants.check_return("A", ("SET", "x"), mine, earlier=None)
     with pytest.raises(InvariantViolation, match=r"I7 ResolvedMeansChosen at link 1: A says"):
         cluster.invariants.check_return("A", ("SET", "y"), other, earlier=None)

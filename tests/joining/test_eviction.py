@@ -18,6 +18,7 @@ def client():
     """Return a client of database 1, which has 1,000 keys of 200 bytes."""
     client = Cluster(uids="A").connect()
     client.ask("SELECT", 1)
+    # A key's size is its name, its value, and 128 bytes of overhead.
     client.ask("MSET", *(argument for n in range(1000) for argument in (f"{n:04}", "x" * 68)))
     return client
 

@@ -24,6 +24,7 @@ def test_a_value_is_chosen_after_the_vote_that_chose_it() -> None:
 
 
 def test_an_invariant_breaks_after_the_vote_that_breaks_it() -> None:
+    # The script command "bug" injects a deliberate bug into the servers.
     run = script_run_to_json(
         run_script(f"bug no-phase-one\npropose A x\npropose B y\n{CONFLICTING_ACCEPTS}")
     )

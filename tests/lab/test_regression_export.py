@@ -1,8 +1,8 @@
 """
 Tests of exporting a simulator script as a pytest test, which fails if the run ever changes.
 
-``scenario_files`` has the scripts of all built-in scenarios. In a trace, "!!!" marks a violated
-invariant.
+The fixture ``scenario_files`` has the scripts of all built-in scenarios. The script command ``bug``
+injects a deliberate bug. In a trace, "!!! I1" marks a violation of invariant number 1.
 """
 
 from typing import Any

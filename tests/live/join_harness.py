@@ -1,9 +1,9 @@
 """
 Runs test programs that call ``multipaxos.join``, as processes on loopback.
 
-``join`` starts a background server (and possibly a proxy) for the application, and connects to it.
-In the server's state directory, ``OWNER_FILE`` names the server, and ``ByteLocks`` show whether it
-is running.
+``join`` starts a background server (and possibly our Redis proxy) for the application, and connects
+to it. In the server's state directory, ``OWNER_FILE`` holds the server's entry in the peer list,
+and byte-range file locks (``ByteLocks``) show whether it is running.
 """
 
 import os
@@ -134,6 +134,7 @@ class Host:
         for path in Path("/proc").glob("[0-9]*/cmdline"):
             with suppress(OSError):
                 command_line = os.fsdecode(path.read_bytes())
+                # A proxy runs as: python -m multipaxos.joining.background DIRECTORY proxy
                 is_in_folder = f"background\0{self.folder}/" in command_line
                 if is_in_folder and command_line.endswith("\0proxy\0"):
                     pids.append(int(path.parent.name))

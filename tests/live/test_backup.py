@@ -116,6 +116,7 @@ def test_clients_cli_and_backups_keep_databases_separate(
             database_2.watch("k") as changes,
         ):
             database_1.set("k", "first")
+            # --via is the URL of the server to contact.
             run_cli(cluster, "set", "k", "second", "--via", f"{url}/2", "--timeout", "60")
 
             assert next(change for change in changes if change.value).value == "second"
@@ -163,9 +164,10 @@ def test_a_backup_restores_into_a_new_cluster_but_not_one_with_data(
             assert left_seconds is not None
             assert 3000 < left_seconds <= 3600
             with store.watch("greeting", from_link=old_write.link) as watch:
-                assert next(watch).missed
+                assert next(watch).missed  # The watch reports a gap in the changes.
             again = store.execute("SET", "greeting", "again")
         assert isinstance(again, Chosen)
+        # A restored chain numbers its links from the time of the restore, in microseconds.
         assert again.link > restored_at
         assert new_cluster.status("A")["chain"] != cluster.status("A")["chain"]
     finally:

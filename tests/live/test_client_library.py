@@ -137,7 +137,7 @@ def test_watch_sees_each_value_once_through_a_failover(tmp_path: Path) -> None:
 
         def collect_changes() -> None:
             for change in changes:
-                assert not change.missed
+                assert not change.missed  # No change was skipped.
                 seen.append(change.value)
                 if len(seen) == 10:
                     halfway.set()

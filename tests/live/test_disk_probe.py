@@ -2,7 +2,7 @@
 Tests of an idle server's disk work: periodic probe writes, and finishing a checkpoint.
 
 The servers are embedded in the test's process. A server's ``birth`` is its incarnation id, which
-would change if it took its disk for an old copy and rejoined.
+would change if it concluded that its disk had been rolled back, and rejoined.
 """
 
 import errno
@@ -27,7 +27,7 @@ def test_disk_probes_keep_the_state_and_do_not_trigger_rollback_detection(
     async def main() -> None:
         a, *_ = stores = make_servers(tmp_path, storage=storage, master=False)
         async with running_servers(*stores):
-            await a.set("kept")
+            await a.set("kept")  # Without a key, this sets the single default value.
             old_server = a.server
             assert old_server is not None
             saves = old_server.storage.saves
@@ -70,9 +70,10 @@ def test_an_idle_server_completes_its_unfinished_checkpoint(
 ) -> None:
     """An unfinished checkpoint keeps an old state in memory, and a second file on disk."""
     monkeypatch.setattr(node, "DISK_PROBE_SECONDS", float("inf"))
-    monkeypatch.setattr(LogStorage, "replay_bytes", 1000)
+    monkeypatch.setattr(LogStorage, "replay_bytes", 1000)  # Makes checkpoints frequent.
 
     async def main() -> None:
+        # "dictionary" is the key-value state machine.
         (store,) = make_servers(tmp_path, "A", master=False, state="dictionary")
         unfinished = tmp_path / "A.state.new"
         async with running_servers(store):

@@ -99,7 +99,7 @@ def test_a_server_of_release_0_2_can_receive_but_not_start_a_hand_over(
     """Only the outgoing master needs to support hand-over."""
     old_program = program_at_commit(RELEASE_0_2_COMMIT, tmp_path)
     cluster.start("A", "B")
-    # Without --elect-master, C cannot win the first election.
+    # Without --master, which enables elections, C cannot win the first election.
     cluster.options.remove("--master")
     cluster.start("C", program=old_program)
     wait_for_master(cluster)

@@ -54,6 +54,7 @@ class Seats(TestCase):
 
 def commands_in_guide(guide):
     """Return the commands that run the application of *guide*."""
+    # A block's kind is the info string of its Markdown code fence.
     blocks = (block for block in blocks_in(guide) if block.kind == "console join")
     return [step for block in blocks for step in parse_console_block(block)]
 
@@ -294,12 +295,13 @@ def test_a_backup_is_restored_onto_empty_volumes(machine: Host) -> None:
     deployment.run_command("multipaxos set kept no")
 
     deployment.destroy_replicas("app-0", "app-1", "app-2")
-    deployment.deploy(3, voters=3, stopped="1")
+    deployment.deploy(3, voters=3, stopped="1")  # The replicas start no servers.
     deployment.running["app-0"].wait_for("error: this replica runs no server: MULTIPAXOS_STOPPED")
     deployment.run_guide_section("Restore a backup")
     deployment.deploy(3, voters=3)
 
     deployment.wait_until_serving(3)
+    # In this file, a client records that a new chain has replaced the old one.
     poll_until((machine.folder / "app-3/cluster.chains").exists)
 
 
@@ -313,6 +315,7 @@ def test_three_voters_return_after_two_volumes_are_lost(machine: Host) -> None:
         poll_until(lambda: re.search("(?m)^server .* waiting cannot help", program.printed))  # noqa: B023
         poll_until(lambda: re.search("(?m)^error: .* waiting cannot help", program.printed))  # noqa: B023
     assert "waiting cannot help" in deployment.run_command("multipaxos status")
+    # "recover" forces a new cluster from the surviving server.
     deployment.run_guide_section("When two of three volumes are lost", only="backup|recover")
     for name in ("app-1", "app-2"):
         deployment.running[name].wait_for("a restart alone would not help")

@@ -137,7 +137,7 @@ def comparable_commands(command: RawCommand) -> list[RawCommand]:  # noqa: C901,
     key = command[1 + (command[0] == b"ZRANGESTORE") :][:1]
     command = command[: command.index(b"DRAW")] if b"DRAW" in command else command
     has_injected_arguments = syntax.injected is not None and len(command) > 1 + len(syntax.required)
-    # FLUSHDB spares held locks.
+    # FLUSHDB spares the keys of held locks, unlike in Redis.
     if has_wrong_arity(command) or has_injected_arguments or HELD_LOCK_VALUE in command:
         return []
     # Redis cuts the index of LSET to 32 bits.
@@ -361,6 +361,7 @@ def outcome_of(reply: Any) -> str:
     return "found" if reply else "nothing"
 
 
+# The mode "beside a script" runs the commands in a transaction that also contains a script.
 ALL_EXECUTION_MODES = REQUEST_PATHS | {"script in RESP3": run_in_resp3_script}
 
 

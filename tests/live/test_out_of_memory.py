@@ -45,7 +45,7 @@ def test_a_server_out_of_memory_exits_cleanly_and_catches_up_after_a_restart(
         link = cluster.status("A")["link"]
         cluster.start("C", options=["--quiet"])
         cluster.wait_for_status("C", lambda status: status.get("link", 0) >= link)
-        assert cluster.status("C")["value"] == f"{count} keys"
+        assert cluster.status("C")["value"] == f"{count} keys"  # A summary of the state.
     finally:
         cluster.close()
 

@@ -72,6 +72,7 @@ def test_redis_py_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
         assert client.get("large") == "x" * 300_000
     assert asyncio.run(get()) == "hello"
     sentinel = Sentinel([("127.0.0.1", port)], sentinel_kwargs=options, **options)
+    # The Sentinel service name is the cluster's name, "live".
     assert sentinel.master_for("live").get("greeting") == "hello"
 
 
@@ -105,6 +106,7 @@ def test_our_library_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
 
 def test_the_commands_work_over_tls(cluster: LiveCluster, ca_file: str, tmp_path: Path) -> None:
     config = ["--config", str(cluster.config_path)]
+    # --via names the server to contact, in place of a configuration file.
     via = ["--via", f"rediss://127.0.0.1:{client_port(cluster, 'B')}"]
 
     assert run_cli("get", "greeting", *config).stdout == "hello\n"

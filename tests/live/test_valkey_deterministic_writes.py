@@ -176,6 +176,7 @@ def test_full_store_still_deletes_fields(start_keeper: StartKeeper, cluster: Liv
     client.sadd("own", "a", "b")
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.set_rule("quota_mib", 4)
+    # When the cluster is full, the keeper sets Valkey's maxmemory to 1 byte.
     keeper.wait(lambda: client.execute_command("CONFIG GET", "maxmemory") == [b"maxmemory", b"1"])
 
     with pytest.raises(redis.OutOfMemoryError):
@@ -194,6 +195,7 @@ def test_expired_hash_fields_do_not_reappear_after_a_failover(
     primary = start_keeper(*options)
     client = raw_reply_client(primary, protocol=protocol)
     has_field_expiry = client.execute_command("COMMAND INFO", "HSETEX")[0]
+    # The keeper warns of Redis versions that "can lose" hash fields.
     if not has_field_expiry or primary.count_log_lines("can lose"):
         pytest.skip("it needs Valkey 9, whose hash fields can expire")
     standby = start_keeper(*options)

@@ -40,6 +40,7 @@ def attempts(kind: str) -> list[str]:
 def attempt_source(attempt: str, kind: str) -> str:
     """Return the code of *attempt*."""
     name, title = attempt.split("/")
+    # An attempt fills the placeholders of its exercise's template. "parts" has the defaults.
     exercise = ATTEMPTS[name]
     parts = exercise.get("parts", {}) | exercise[kind][title]
     return Template(exercise["template"]).substitute(parts)

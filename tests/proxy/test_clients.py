@@ -209,6 +209,7 @@ def test_a_server_trusts_a_proxy_no_more_than_a_client(
     bob = auth_server.log_in("bob")
     bob.ask_all(("SET", "bob/key", "secret"), ("SCRIPT", "LOAD", SOURCE))
     before = auth_server.server.replica.snapshot.value
+    # Forbidden or malformed commands, some in the internal forms that only servers should build.
     commands = [
         ("MULTIPAXOS", "RULES", "SET", "0", "quota_mib", "1"),
         ("FINGERPRINT", qualify_key(1, "ann/key")),
@@ -216,16 +217,23 @@ def test_a_server_trusts_a_proxy_no_more_than_a_client(
         ("PIPELINE", "9"),
         pack_conditional([expect(("GET", "bob/key"), "secret")], []),
         pack_conditional([("REPLY", "", "")], [("SET", "ann/key", "x")]),
-        encode_script_request(ScriptRequest([ScriptCall(DIGEST, 0, [])], [], 2)),
-        encode_script_request(ScriptRequest([Apply(("DEL", "bob/key"))], [], 2)),
         encode_script_request(
-            ScriptRequest([ScriptCall(DIGEST, 0, [])], [], 2, sources={DIGEST: b"return 1"})
+            ScriptRequest([ScriptCall(DIGEST, key_count=0, arguments=[])], conditions=[], resp=2)
+        ),
+        encode_script_request(ScriptRequest([Apply(("DEL", "bob/key"))], conditions=[], resp=2)),
+        encode_script_request(
+            ScriptRequest(
+                [ScriptCall(DIGEST, 0, [])], conditions=[], resp=2, sources={DIGEST: b"return 1"}
+            )
         ),
         ("SCRIPT", "no task"),
     ]
+    # A call's first field is its id. Await waits for a blocking command; Changed checks a WATCH.
     calls = [
         *(
-            proxy_protocol.Submit(1, "c", n, 0, command, is_divisible=False)
+            proxy_protocol.Submit(
+                1, client="c", sequence=n, since=0, command=command, is_divisible=False
+            )
             for n, command in enumerate(commands)
         ),
         proxy_protocol.Await(1, 1, ("BLPOP", "bob/key", "0"), 0),
@@ -239,6 +247,7 @@ def test_a_server_trusts_a_proxy_no_more_than_a_client(
         assert "NOPERM" in answer or "ERR" in answer, call
 
     assert auth_server.server.replica.snapshot.value == before
+    # Sources fetches scripts by digest. Listen fetches the messages published after a link.
     assert "bob/key" not in send_as_proxy(ann, proxy_protocol.Sources(1, [DIGEST]))
     link = auth_server.server.instance - 1
     bob.ask_all(("PUBLISH", "bob/news", "secret"), ("PUBLISH", "ann/news", "public"))
@@ -318,6 +327,7 @@ def test_client_list_shows_named_clients_of_all_proxies_after_a_failover(
 
 
 def test_maxmemory_is_the_quota(cluster: Cluster, harness: ProxyHarness) -> None:
+    # The 0 is the version of the settings that this change expects.
     cluster.ask("MULTIPAXOS RULES SET 0 quota_mib 1")
     cluster.run()
     for ask in (harness.ask, cluster.ask):

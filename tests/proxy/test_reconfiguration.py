@@ -98,7 +98,7 @@ def test_a_proxy_that_has_used_a_recovered_chain_never_returns_to_the_old_one(
     harness = start()
     survivor = cluster.servers["A"]
     cluster.cut_off.add("A")
-    survivor.replica.wall_microseconds = 10**15
+    survivor.replica.wall_microseconds = 10**15  # The new chain numbers its links from this time.
     survivor.driver.run(survivor.replica.go_on_alone)
     cluster.run(3)
     assert (harness.ask("SET key new"), harness.current_server) == ("OK", "A")
@@ -123,7 +123,9 @@ def test_a_proxy_leaves_the_old_chain_when_the_operator_names_the_new_one(
     old = cluster.servers["A"].replica.chain_id
     harness.proxy.shared.environment.servers.chain_record = ChainRecord(config, [])
 
-    chain_file_path(config).write_text(encode_successor(SuccessorChain("new", old, 10**15)))
+    chain_file_path(config).write_text(
+        encode_successor(SuccessorChain("new", succeeds=old, link=10**15))
+    )
     make_reloader(harness).reload(harness.proxy)
     cluster.run(1)
 

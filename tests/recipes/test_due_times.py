@@ -13,7 +13,7 @@ NEW_YEAR_MS = int(1000 * datetime(2023, 1, 1, tzinfo=UTC).timestamp())
 
 def first_due_times(cron, zone, count):
     """Return the first *count* due times of 2023, in Unix milliseconds."""
-    times = DueTimes(cron, None, zone)
+    times = DueTimes(cron, every_seconds=None, zone=zone)
     due_times_ms = [NEW_YEAR_MS]
     for _ in range(count):
         due_times_ms.append(times.first_after(due_times_ms[-1]))
@@ -27,7 +27,7 @@ def first_due_times(cron, zone, count):
 def test_the_zones_of_other_libraries_give_the_times_of_zoneinfo(library, name, cron):
     """Havana changes its clocks at midnight."""
     assert first_due_times(cron, library(name), 365) == first_due_times(cron, name, 365)
-    assert DueTimes(cron, None, library(name)).timetable.zone == name
+    assert DueTimes(cron, every_seconds=None, zone=library(name)).timetable.zone == name
 
 
 @pytest.mark.parametrize(

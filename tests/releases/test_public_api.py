@@ -91,6 +91,7 @@ def test_a_documented_program_still_runs(
 
 @pytest.mark.parametrize("keyword", ["datagram", "text"])
 def test_an_argument_that_was_renamed_has_both_names(keyword: str) -> None:
+    # The manual's sample of a Paxos Prepare message.
     datagram = message_examples()["prepare"].encode()
 
     assert decode_envelope(**{keyword: datagram}) == decode_envelope(datagram)

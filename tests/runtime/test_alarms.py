@@ -33,11 +33,12 @@ def bootstrapped_server(directory: Path) -> MonitoredServer:
 
 def test_a_healthy_server_has_no_alarm(tmp_path: Path) -> None:
     assert bootstrapped_server(tmp_path).alarms() == {}
-    assert MonitoredServer(3, directory=tmp_path).alarms() == {}
+    assert MonitoredServer(servers=3, directory=tmp_path).alarms() == {}
 
 
 def test_a_state_near_its_quota_or_the_memory_limit_raises_an_alarm(tmp_path: Path) -> None:
     server = bootstrapped_server(tmp_path)
+    # The "0" is the version of the settings that this change expects.
     server.driver.submit(RequestID("c", 1), ("MULTIPAXOS", "RULES", "SET", "0", "quota_mib", "1"))
     server.driver.submit(RequestID("c", 2), ("SET", "k", "x" * 800_000))
     assert server.alarms() == {}
@@ -63,7 +64,7 @@ def test_lag_raises_an_alarm_with_its_duration(tmp_path: Path) -> None:
         instance=9,
         sender="B",
         receiver="A",
-        message=Sync(votes_from=0),
+        message=Sync(votes_from=0),  # B may vote on every link.
     )
     server.health.poll()
     server.health.record_position(ahead)
@@ -95,8 +96,8 @@ def test_repeated_slow_saves_raise_an_alarm(tmp_path: Path) -> None:
 
 
 def test_differing_states_raise_an_alarm(tmp_path: Path) -> None:
-    server = MonitoredServer(2, directory=tmp_path)
-    other = MonitoredServer(2, directory=tmp_path)
+    server = MonitoredServer(servers=2, directory=tmp_path)
+    other = MonitoredServer(servers=2, directory=tmp_path)
     server.replica.digests.append(1)
     other.replica.digests.append(2)
 

@@ -119,7 +119,7 @@ def test_a_cancelled_action_never_runs() -> None:
 
 
 def test_cancelling_a_finished_action_does_nothing() -> None:
-    """The driver need not know whether the timer has fired."""
+    """The caller need not know whether the timer has fired."""
     clocks = TwoClocks()
     clocks.clock.call_at(1001.0, clocks.fire, "lease")
     clocks.advance(reactor=1, boot=1)

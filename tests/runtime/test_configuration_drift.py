@@ -20,14 +20,18 @@ def drift_warnings(config: Config, charter: Charter | None) -> list[str]:
 
 
 def test_a_matching_configuration_gives_no_warning() -> None:
-    config = built_in_config(3, settings=Settings(sessions_max=CLUSTER_CONFIG.rules.sessions_max))
+    config = built_in_config(
+        servers=3, settings=Settings(sessions_max=CLUSTER_CONFIG.rules.sessions_max)
+    )
 
     assert drift_warnings(config, CLUSTER_CONFIG) == drift_warnings(config, None) == []
 
 
 def test_a_shorter_list_of_servers_is_noticed() -> None:
     """A server that trusted the shorter list could erase writes that a majority acknowledged."""
-    config = built_in_config(1, settings=Settings(sessions_max=CLUSTER_CONFIG.rules.sessions_max))
+    config = built_in_config(
+        servers=1, settings=Settings(sessions_max=CLUSTER_CONFIG.rules.sessions_max)
+    )
 
     members, addresses = drift_warnings(config, CLUSTER_CONFIG)
 
@@ -36,7 +40,9 @@ def test_a_shorter_list_of_servers_is_noticed() -> None:
 
 
 def test_a_member_that_the_chain_knows_the_address_of_need_not_be_listed() -> None:
-    config = built_in_config(3, settings=Settings(sessions_max=CLUSTER_CONFIG.rules.sessions_max))
+    config = built_in_config(
+        servers=3, settings=Settings(sessions_max=CLUSTER_CONFIG.rules.sessions_max)
+    )
     added = Member(uid="D", birth="d", peer="10.0.0.4:7101", client="10.0.0.4:7001")
     charter = replace(CLUSTER_CONFIG, members=(*CLUSTER_CONFIG.members, added))
 
@@ -45,6 +51,6 @@ def test_a_member_that_the_chain_knows_the_address_of_need_not_be_listed() -> No
 
 def test_a_different_sessions_max_is_noticed() -> None:
     """Servers that remembered different clients would diverge permanently."""
-    (warning,) = drift_warnings(built_in_config(3), CLUSTER_CONFIG)
+    (warning,) = drift_warnings(built_in_config(servers=3), CLUSTER_CONFIG)
 
     assert warning.startswith("settings.sessions_max is 1024; the chain remembers 9 clients")

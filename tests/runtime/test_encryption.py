@@ -1,7 +1,7 @@
 """
 Authenticated encryption of the messages between servers, and rotation of the shared keys.
 
-Log messages call an encrypted message "sealed". A key of None allows unencrypted messages.
+A key of None allows unencrypted messages.
 
 MessengerHarness is server A's peer transport on fake sockets. ``from_a`` and ``to_a`` build
 messages from A to B and from B to A, and ``last_attempt`` is A's latest attempt to connect.
@@ -65,6 +65,7 @@ def test_equal_messages_have_different_ciphertexts() -> None:
             DropReason.UNKNOWN_KEY,
             f"encrypted with key {OLD_KEY.fingerprint}, which this server",
         ),
+        # "MPX1" is the magic prefix of an encrypted message.
         (b"MPX1", DropReason.UNKNOWN_KEY, "encrypted with key "),
         (
             encrypted_by_b(NEW_KEY)[:-1],

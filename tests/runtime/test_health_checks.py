@@ -15,7 +15,7 @@ from multipaxos.runtime.node.health import WINDOW_SECONDS, RecentCounts, disk_sp
 
 
 def bootstrap(server: MonitoredServer) -> MonitoredServer:
-    server.driver.start()
+    server.driver.start()  # A sole server decides link 0 as soon as its protocol starts.
     assert server.replica.instance == 1
     return server
 
@@ -27,7 +27,7 @@ def sync_at_link(server: MonitoredServer, link: int, *, chain: str | None = None
         instance=link,
         sender="B",
         receiver="A",
-        message=Sync(votes_from=0),
+        message=Sync(votes_from=0),  # B may vote on every link.
     )
 
 

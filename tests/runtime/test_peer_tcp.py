@@ -48,6 +48,7 @@ def catch_up(size: int, instance: int = 1) -> Envelope:
 
 def accept_message(size: int, sequence: int = 1, proposer: str = "A") -> Accept:
     request_id = RequestID("c", sequence)
+    # A client's write, first sent while link 1 was in progress.
     update = Update(request_id=request_id, command=("SET", "x" * size), since=1)
     return Accept(proposal_id=ProposalID(2, proposer), value=Updates(updates=(update,)))
 

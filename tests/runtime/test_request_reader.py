@@ -301,8 +301,8 @@ def test_any_line_is_split_or_refused(line: bytes) -> None:
 
 
 def test_limits_follow_the_largest_value() -> None:
-    small = request_limits(100, 2**30)
-    large = request_limits(5 * 2**20, 2**30)
+    small = request_limits(value_bytes_max=100, memory_bytes=2**30)
+    large = request_limits(value_bytes_max=5 * 2**20, memory_bytes=2**30)
 
     assert small == DEFAULT_LIMITS
     assert large.argument_bytes_max == 5 * 2**20

@@ -139,6 +139,7 @@ def test_a_dropped_tail_is_reported_once(tmp_path: Path) -> None:
     disk = Disk(LogStorage, tmp_path)
     running_storage(disk)
     disk.close()
+    # Append a torn record of five bytes.
     disk.path.write_bytes(disk.path.read_bytes().rstrip(b"\0") + b"\x1e1234" + bytes(99))
 
     for _ in range(2):
@@ -320,6 +321,7 @@ def test_a_quota_requires_a_format_that_older_versions_refuse(
         members=(Member(uid="A", birth="4f1c"),), rules=Rules(sessions_max=9), since=1
     )
     without_quota = replace(STATE, snapshot=replace(STATE.snapshot, charter=charter))
+    # The command that gives a cluster its default quota, accepted but not yet decided.
     update = Update(request_id=RequestID("A", 1), command=first_quota_command(charter), since=5)
     accepted = replace(STATE.acceptor, accepted_value=Updates(updates=(update,)))
     limited = replace(charter, rules=replace(charter.rules, quota_mib=1))

@@ -12,7 +12,7 @@ import pytest
 from multipaxos.instruments.simulation.stage import BadCommandError, Stage
 
 CHOOSE_X = ("propose A x", "deliver A->B Prepare, B->A Promise, A->B Accept, B->A Accepted")
-ELECT_A = ("master", "fire A election", "deliver all")
+ELECT_A = ("master", "fire A election", "deliver all")  # "master" enables elections.
 
 
 def run_script(*commands: str) -> Stage:
@@ -35,12 +35,12 @@ def run_script(*commands: str) -> Stage:
         "not accepted C 2.A",
         "accepted C nothing",
         "promised B 2.A",
-        "promised C 0.",
+        "promised C 0.",  # "0." means no promise.
         "at A 2",
         "at C 1",
         "value A x",
         "value C nothing",
-        "answered client-1/1 1 True",
+        "answered client-1/1 1 True",  # Request 1 of client-1 returned True in link 1.
         "not answered client-2/1",
         "refused nothing",
         "broken nothing",
@@ -95,6 +95,7 @@ def test_masters_bugs_and_crashes_can_be_expected() -> None:
 
 
 def test_only_random_clients_need_a_machine_that_takes_random_commands() -> None:
+    # The script command "state" selects the state machine.
     use_refusing_machine = "state tests.simulation.machines:Mute"
 
     run_script(use_refusing_machine, "faults rough 1s", "advance 1s", "expect chosen 0")

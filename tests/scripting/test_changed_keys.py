@@ -36,7 +36,7 @@ def test_exactly_the_changed_keys_are_found(size: int, kind: type) -> None:
 
 
 def test_few_keys_are_visited_without_the_compiled_library() -> None:
-    """A write to a user's machine would otherwise cost as much as its whole state."""
+    """A write to a user-defined state machine would otherwise cost as much as its whole state."""
     old = PureMap({str(number): number for number in range(5000)})
 
     visited = unshared_items(old, old.set("7", 0))
@@ -73,7 +73,7 @@ def test_the_keys_are_found_in_a_map_of_an_unknown_layout() -> None:
 def test_a_script_is_invalidated_only_by_changes_to_what_it_used(
     command: str, change: str, seconds: int, database: int, *, is_same: bool
 ) -> None:
-    machine = Dictionary()
+    machine = Dictionary()  # The state machine that executes Redis commands.
     stream = "XADD s 1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g ann STREAMS s >"
     lines = "SET a x EX 5", "SET b x", *stream, command, change
     *writes, script_command, concurrent_command = (

@@ -119,7 +119,7 @@ def test_a_transaction_holds_scripts_and_commands(client: Client) -> None:
         ["SET", "k", 1],
         ["EVAL", INCREMENT_SCRIPT, 1, "k"],
         ["PING"],
-        ["SET", "bare"],
+        ["SET", "bare"],  # Our extension: without a key, SET and GET use one default value.
         ["INCR", "k"],
     )
 
@@ -276,7 +276,7 @@ def test_a_script_is_shared_with_peers_although_plain_writes_alternate_with_it(
     monkeypatch.setattr(replica, "start_round", lambda: None)
     monkeypatch.setattr(
         replica.evaluator,
-        "is_held",
+        "is_held",  # Whether a running script blocks the update.
         lambda update: is_script(update.command) == replica.instance % 2,
     )
     competitor.repeat("INCR", "other")
@@ -313,13 +313,19 @@ def test_a_script_runs_once_and_its_writes_once_at_each_server(
     assert drain_clients(cluster, clients) == list(range(1, 13))
     assert commands == {"GET": 12, "INCRBY": 3 * 12}
     master: Any = cluster.servers[cluster.master].replica
+    # The master pipelines links only if the network is slow.
     assert master.has_open_window == (hop_seconds > 0.001)
 
 
 def test_a_retry_under_the_same_id_gets_the_first_reply(cluster: Cluster) -> None:
     source = b"return ('x'):rep(5000) .. redis.call('incr', 'k')"
     request = encode_script_request(
-        ScriptRequest([ScriptCall("d", 0, [])], [], 2, sources={"d": source})
+        ScriptRequest(
+            [ScriptCall("d", key_count=0, arguments=[])],
+            conditions=[],
+            resp=2,
+            sources={"d": source},
+        )
     )
     outcomes: list[Any] = []
 
@@ -368,6 +374,7 @@ def test_a_link_holds_no_more_scripts_than_proxies_have_sessions(
 
 def test_a_client_cannot_propose_script_effects(client: Client) -> None:
     """Script effects are exempt from the limits on a transaction."""
+    # PROPOSE takes a client id, a sequence number, a link number and a command.
     reply = client.ask("MULTIPAXOS", "PROPOSE", "c", 1, 0, "TRANSACTION", 2, "REPLY", "x")
 
     assert reply.startswith("-ERR only a server")

@@ -192,7 +192,7 @@ def test_a_crash_between_save_and_send_is_counted_only_if_it_happens(dies: bool)
     cluster.watch(detector)
     cluster.start()
     if dies:
-        cluster.cut_at_save("B", CrashPoint.AFTER_SAVE)
+        cluster.cut_at_save("B", CrashPoint.AFTER_SAVE)  # B will crash after its next save.
 
     cluster.submit("A", ("SET", "x"))
     cluster.run_for(1)
@@ -217,7 +217,7 @@ def test_a_duel_needs_two_proposers_that_preempt_each_other() -> None:
 
 
 def test_every_coverage_event_and_rare_state_is_reached() -> None:
-    # Only a dictionary's snapshots are sent in chunks, which the rarest states require.
+    # Only the key-value state machine sends snapshots in chunks, which the rarest states need.
     base_plan = RunPlan(seed=0, state="dictionary", seconds=20)
     plan = CampaignPlan(
         seed=1, runs=300, levels=("cruel",), rates=(0.1, 2.0, 2.0), pattern=base_plan
@@ -244,7 +244,7 @@ def test_every_coverage_event_and_rare_state_is_reached() -> None:
 def test_each_step_of_the_specification_is_taken_in_a_tenth_of_the_runs() -> None:
     """Only the runs that could take a step count towards its tenth."""
     plan = CampaignPlan(seed=2, runs=20, combinations=[Combination(master=True)], has_service=False)
-    # These runs are long, and take only the common steps.
+    # Runs with the fault profile "votes" (stale votes) are long, and take only the common steps.
     runs = [run for run in all_runs(plan) if run.plan.focus != "votes"]
 
     total = sum(
@@ -267,6 +267,7 @@ def test_required_coverage_events_depend_on_the_plan() -> None:
     assert replace(large, runs=COVERAGE_CHECK_RUNS_MIN - 1).required_events == ()
     assert replace(large, levels=("none", "calm")).required_events == ()
     assert replace(large, combinations=(Combination(servers=2),)).required_events == ()
+    # *bug* names a deliberate bug to inject into the servers.
     assert replace(large, pattern=replace(SHORT_PLAN, bug="own-value")).required_events == ()
     without_masters = replace(large, combinations=masterless).required_events
     assert set(CoverageEvent) - set(without_masters) == {

@@ -24,7 +24,7 @@ TTL_SECONDS_MAX = 8.0
 class LockPlan(RunPlan):
     """A run whose clients only acquire locks, and never release them."""
 
-    state: str = "dictionary"
+    state: str = "dictionary"  # The key-value state machine.
 
     @override
     def request_schedule(self) -> tuple[Request, ...]:
@@ -63,6 +63,7 @@ class LockRun(RandomRun):
 def test_no_lock_has_two_holders(master: bool) -> None:
     acquisitions = 0
     for seed in range(1, 7):
+        # *rate* is the rate of client requests, and *master* enables master elections.
         plan = LockPlan(
             seed=seed, master=master, rate=6, seconds=30, variety=seed if seed % 2 else None
         )

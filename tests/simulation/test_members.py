@@ -37,6 +37,7 @@ def change_members(cluster: SimulatedCluster, uid: str, *command: str) -> bool:
     membership = cluster.servers[uid].replica.snapshot.charter
     assert membership is not None
     verb, *arguments = command
+    # A change names the version of the membership that it expects: the link that set it.
     call = cluster.submit(uid, ("MULTIPAXOS", "MEMBERS", verb, str(membership.since), *arguments))
     assert cluster.run_until(lambda: call.answered, limit_seconds=10.0)
     return call.result is True
@@ -67,12 +68,14 @@ def test_a_cluster_can_shrink_to_one_member_and_grow_again() -> None:
     cluster.run_for(25.0)
     assert voters_known_to(cluster, "A") == ("A",)
 
+    # The last two arguments are B's peer address and client address.
     assert change_members(cluster, "A", "ADD", "B", "b:1", "b:2")
 
     assert cluster.run_until(
         lambda: voters_known_to(cluster, "A") == ("A", "B"), limit_seconds=15.0
     )
     assert cluster.servers["A"].driver is not None
+    # The timer for periodic position reports to peers is running again.
     assert cluster.servers["A"].driver.seconds_left(Timer.SYNC) > 0
 
 
@@ -112,6 +115,7 @@ def test_no_fault_breaks_an_invariant_while_the_members_change(inherited: bool) 
 
         run.play()
 
+        # The reference model's state after each link.
         prefixes = run.cluster.invariants.applied.model.prefixes
         configurations += len({prefix.charter for prefix in prefixes})
     assert configurations > 10
@@ -145,6 +149,7 @@ def test_no_removal_leaves_a_lost_disk_in_a_cluster_of_two(
 ) -> None:
     """Two servers cannot survive a lost disk, so the real command refuses such a removal."""
     busy = RunPlan(seed=seed, seconds=4.0, clients=6, rate=40.0, state=state, master=True)
+    # The profile "windows" injects faults while several links are in flight.
     plan = replace(busy, variety=variety, focus="windows", founded=True, spares=1)
 
     assert RandomRun(plan).play().happened[FaultKind.LOST_DISK]
@@ -194,4 +199,4 @@ def test_the_rollback_of_a_sole_member_counts_as_undetected_at_its_first_vote() 
     result = run.play()
 
     assert result.harm is not None
-    assert result.old_copies == {"missed": 1}
+    assert result.old_copies == {"missed": 1}  # The rollback was never detected.

@@ -2,7 +2,8 @@
 The invariant checkers catch injected bugs that need one exact, scripted order of events.
 
 test_bugs_found.py checks that random runs find the bugs too. A strategy is a mixin that adds one
-protocol feature to the replica.
+protocol feature to the replica. A violation begins with the invariant's number and name, such as
+"I10 OneReader": at most one server may consider its master lease valid.
 
 In a ``RunPlan``, ``chances`` sets the fault probabilities. In the simulator, ``founded`` skips the
 bootstrap, ``trusting()`` lists the lease holders, and ``hurry`` fires a timer early.
@@ -55,7 +56,7 @@ def deliver(cluster: SimulatedCluster, *messages: str) -> None:
 
 def learn_of_the_election_late(bug: str | None) -> None:
     """Let A learn of its election 0.9 s later than B and C, and then partition it."""
-    # Without "brevity", acceptances are broadcast, so B and C can learn before A.
+    # The strategy "brevity" sends acceptances only to the proposer. Here B and C must learn first.
     cluster = cluster_with_bug(bug, manual=True, without=["brevity"])
     cluster.start()
     cluster.manual.held.clear()

@@ -3,9 +3,7 @@ Sample user-defined strategies (mixins of the replica), which tests load as ``mo
 
 Many are invalid on purpose. ``Strategy(inside=...)`` places a mixin after the named strategy in the
 method resolution order. ``whose_turn`` returns the server that should propose. The explorer is the
-model checker.
-
-The founding is link 0.
+model checker. ``needs`` names the built-in strategies that a mixin requires.
 """
 
 from typing import Any, ClassVar
@@ -33,10 +31,12 @@ class Favourite(BaseReplicatedValue):
 
     @override
     def whose_turn(self) -> PeerID | None:
+        # takes_part() is true if the server may vote and propose.
         return "C" if self.prefers_c and self.takes_part("C") else super().whose_turn()
 
     @override
     def leader_is_late(self, uid: PeerID) -> None:
+        # The preferred proposer has not got our forwarded updates decided in time.
         super().leader_is_late(uid)
         self.prefers_c = False
         self.propose_next()
@@ -56,6 +56,7 @@ class Unhurried(BaseReplicatedValue):
 
     @override
     def next_link(self) -> Link | None:
+        # Never delay link 0 (the founding), which bootstraps the cluster.
         return super().next_link() if self.has_waited or self.founding is None else None
 
     @override
@@ -75,7 +76,7 @@ class Backwards(FixedOrder):
 class Within(BaseReplicatedValue):
     """Goes inside of another."""
 
-    strategy = Strategy(inside="resolution")
+    strategy = Strategy(inside="resolution")  # The strategy that drives links to a decision.
 
 
 class Inverted(FixedOrder):

@@ -23,6 +23,7 @@ from multipaxos.composition import SHORTCUTS, compose, strategy_names
 
 
 def test_a_strategy_may_have_its_own_timers() -> None:
+    # The built-in strategy "resolution" drives each link to a decision.
     server = ManualReplica(compose(("tests.strategies.own:Unhurried", "resolution")))
     server.start()
 

@@ -124,11 +124,11 @@ def test_a_server_that_could_not_serve_does_not_become_the_successor(fault: str)
     replica = cluster.servers[master].replica
     birth = cluster.servers[successor].replica.birth
     answer = IAmAt(
-        asked_in=replica.birth,
+        asked_in=replica.birth,  # The incarnation that sent the probe.
         birth="another" if fault == "lost its disk" else birth,
-        newborn=False,
+        newborn=False,  # The sender has a state.
         may_have_voted_on=0,
-        founders=(),
+        founders=(),  # The initial members.
         founding=None,
     )
     envelope = Envelope(
@@ -159,6 +159,7 @@ def test_a_change_of_members_ends_the_search_for_a_successor() -> None:
     cluster.crash(successor)
     cluster.hand_over(master, successor)
 
+    # The "0" is the version of the membership that this change expects.
     removal = cluster.submit(master, (MULTIPAXOS, "MEMBERS", "REMOVE", "0", successor))
 
     assert cluster.run_until(lambda: removal.answered, limit_seconds=FEW_ROUND_TRIPS_SECONDS)

@@ -2,7 +2,7 @@
 A removed server learns of its removal, but gets no later data and cannot submit requests.
 
 The tests run with several sets of strategies (mixins that add protocol features). ``audited``
-checks each step against the specification, and ``ask_where`` requests a peer's position.
+checks the servers' internal state, and ``ask_where`` requests a peer's position.
 
 In the simulator, ``founded`` skips the bootstrap and ``trusting()`` lists the lease holders. The
 charter is the replicated membership and settings and the founding is link 0. ``SHORTCUTS`` stands
@@ -39,8 +39,8 @@ def change_members(cluster: SimulatedCluster, *subcommand: str, at: str = "A") -
     """Change the members through the server *at*."""
     assert cluster.charter is not None
     verb, *arguments = subcommand
-    since = str(cluster.charter.since)
-    call = cluster.submit(at, ("MULTIPAXOS", "MEMBERS", verb, since, *arguments))
+    membership_version = str(cluster.charter.since)
+    call = cluster.submit(at, ("MULTIPAXOS", "MEMBERS", verb, membership_version, *arguments))
     cluster.run_for(4)
     assert result_of(call) is True
 
@@ -118,6 +118,7 @@ def test_the_master_drops_what_a_removed_server_forwards(command: tuple[str, ...
     cluster.run_for(1)
 
     assert cluster.servers[master].replica.snapshot.value is None
+    # "Answered" is the master's reply to a forwarded read.
     assert not message_counts(cluster, server=master, since=since)["Answered"]
 
 
@@ -140,7 +141,7 @@ def test_a_removed_server_catches_up_when_it_is_added_again(strategies: tuple[st
     cluster.start()
     cluster.run_for(3)
 
-    change_members(cluster, "ADD", "C", "c:1", "c:2")
+    change_members(cluster, "ADD", "C", "c:1", "c:2")  # Its peer and client addresses.
     cluster.run_for(12)
     read = cluster.submit("C", ("GET",))
     cluster.run_for(3)

@@ -75,6 +75,7 @@ from multipaxos.strategies.rejoin import JOIN_LAG_LINKS_MAX, SKIPPED_NUMBERS_MAX
 
 A2 = ProposalID(2, "A")
 B2 = ProposalID(2, "B")
+# The mixins for forced recovery after quorum loss, version upgrades, joining, and catching up.
 REPLICA_CLASS = compose(("recovery", "upgrade", "rejoin", "sync"))
 SNAPSHOT_WITH_MEMBERS = Snapshot(charter=CLUSTER_CONFIG)
 LINK_0 = Founding(
@@ -292,6 +293,7 @@ def test_two_incarnations_do_not_use_the_same_number_for_link_0() -> None:
         numbers.add(server.replica.paxos.proposal_id.number)
 
     assert len(numbers) == 3
+    # Each round for link 0 skips a random count of proposal numbers.
     assert max(numbers) <= SKIPPED_NUMBERS_MAX + 2
 
 
@@ -376,6 +378,7 @@ def test_an_existing_chain_is_joined() -> None:
 
     outbox = receive_position(server, "C", at=7, founding=LINK_0)
 
+    # A Sync reports the sender's position, so that a peer that is ahead sends what is missing.
     assert sent(outbox, Sync) == [("C", Sync(votes_from=0))]
     assert events(outbox, EventKind.FOUNDED) == []
 
@@ -511,6 +514,7 @@ def test_peer_positions_come_from_their_replies() -> None:
 def test_a_member_that_is_removed_votes_no_longer() -> None:
     position_request = WhereAreYou(birth="d")
     server = member()
+    # The "0" is the version of the membership that this change expects.
     removal = replace(write("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "A"))
 
     outbox = server.decide(link_of(removal))
@@ -540,7 +544,7 @@ def test_a_link_follows_a_change_of_members_at_once() -> None:
 
     server.decide(link_of(removal))
 
-    assert server.replica.paxos.wish == Nothing()
+    assert server.replica.paxos.wish == Nothing()  # A no-op link.
 
 
 def test_only_one_server_proposes_the_link_after_a_change() -> None:
@@ -558,6 +562,7 @@ def test_only_one_server_proposes_the_link_after_a_change() -> None:
 
 def member_of_legacy_chain(*, votes_from: int = 0, master: str | None = None) -> ManualReplica:
     """Return a server whose chain does not store its membership yet."""
+    # *bid* identifies a candidacy for master.
     master_link = None if master is None else NewMaster(uid=master, lease_seconds=1.0, bid="b")
     state = stored_state(instance=7, votes_from=votes_from, snapshot=Snapshot(master=master_link))
     server = ManualReplica(REPLICA_CLASS, state=state)

@@ -33,6 +33,7 @@ from multipaxos.machines.state_machine import Failure
 REPLICA_CLASS = compose(strategy_names(master=False))
 VERSION_2_SETTINGS = Rules(sessions_max=9, machine_version=2)
 VERSION_2_CONFIG = replace(CLUSTER_CONFIG, rules=VERSION_2_SETTINGS)
+# A replica class with only the mixins that decide links and that switch versions.
 UPGRADING = compose(("resolution", "upgrade"))
 
 
@@ -84,6 +85,7 @@ def test_a_server_warns_of_what_a_switch_to_version_4_would_do(
     version: int, value: object, expected_warning: str | None
 ) -> None:
     """A member that runs release 4 would propose the switch once the oldest member has left."""
+    # Version 4 re-encodes binary values in base64 ("packed"), which takes time and space.
     rules = Rules(sessions_max=9, machine_version=version, quota_mib=1)
     snapshot = Snapshot(value=value, charter=replace(CLUSTER_CONFIG, rules=rules))
     settings = Settings(
@@ -204,7 +206,7 @@ def test_a_new_chain_has_the_settings_that_all_initial_members_support(
 ) -> None:
     server = ManualReplica(REPLICA_CLASS, empty_disk=True)
     server.start()
-    server.timeout(Timer.GRACE)
+    server.timeout(Timer.GRACE)  # Ends the wait for an existing cluster to make contact.
 
     receive_releases(server, None, B=RELEASE, C=release)
 
@@ -230,6 +232,7 @@ def test_a_custom_machine_never_switches_versions_automatically() -> None:
     state = stored_state(
         instance=7, snapshot=Snapshot(value=0, charter=replace(CLUSTER_CONFIG, rules=rules))
     )
+    # CounterByTen is a user-defined state machine, inside the wrappers that a server adds.
     server = ManualReplica(
         UPGRADING, state=state, machine=PipelinedMachine(GuardedMachine(CounterByTen()))
     )

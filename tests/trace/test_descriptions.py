@@ -94,14 +94,17 @@ def test_long_values_are_shortened_and_say_so() -> None:
 @pytest.mark.parametrize(
     "link, expected",
     [
+        # Without a key, SET and GET use the cluster's single default value.
         (_updates(("SET", "hello")), '"hello"'),
         (_updates(("SET", "a"), ("GET",), ("SET", "b")), '"a", a read, "b"'),
+        # PIPELINE and READS pack several commands, each preceded by its length.
         (_updates(("PIPELINE", "2", "SET", "a", "1", "GET"), ("GET",)), '"a" | a read, a read'),
         (
             _updates(("READS", *("1", "GET", "2", "GET", "k") * 3)),
             'a read | GET "k" | a read | GET "k" | ... (6 commands)',
         ),
         (_updates(("PIPELINE", "x")), 'PIPELINE "x"'),
+        # *bid* identifies a candidacy for master.
         (NewMaster(uid="A", lease_seconds=2.0, bid="x"), "A is master for 2 s"),
         (FOUNDING, "a new chain: register c1"),
         (Nothing(), "nothing"),
@@ -135,7 +138,7 @@ MESSAGES: list[tuple[Message | ChainMessage, str]] = [
         "Accepted 2.A  nothing",
     ),
     (Accepted(acceptor="B", proposal_id=TWO_A, value=None), "Accepted 2.A"),
-    (Sync(votes_from=0), "Sync"),
+    (Sync(votes_from=0), "Sync"),  # A periodic position report.
     (
         CatchUp(founding=FOUNDING, snapshot=Snapshot(value="hello")),
         'CatchUp  value "hello"',
@@ -149,6 +152,7 @@ MESSAGES: list[tuple[Message | ChainMessage, str]] = [
     (FetchPart(at=9, number=2), "FetchPart  at 9, number 2"),
     (OtherChain(), "OtherChain"),
     (Forward(updates=_updates(("SET", "v"), ("GET",)).updates), 'Forward  "v", a read'),
+    # The master's reply to a forwarded read.
     (
         Answered(request_id=RequestID("c", 1), link=7, result=None),
         "Answered  no value as of link 7",

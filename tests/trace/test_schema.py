@@ -41,7 +41,7 @@ def event(kind: str, **fields: Any) -> TraceEvent:
     return TraceEvent(seconds=1.0, server="A", kind=kind, fields=fields)
 
 
-TIMER_SET = event("timer set", timer="sync", after=1.5)
+TIMER_SET = event("timer set", timer="sync", after=1.5)  # Any timer's name would do.
 
 
 @pytest.fixture(scope="module")
@@ -105,6 +105,7 @@ def refusal_event(reason: str, **fields: object) -> TraceEvent:
         (event("clock rate", rate="1"), "'rate' of 'clock rate' is not a number"),
         (event("started", memory=1), "'memory' of 'started' is not true or false"),
         (event("disk", fault="wet"), "is not one of full, mended"),
+        # A "wires" event lists the blocked network paths.
         (event("wires", blocked=[["A", "B", "C"]]), "is not a list of pairs of names"),
         (event("wires", blocked=[["A", 1]]), "is not a list of pairs of names"),
         (refusal_event("promised"), "'refused' for 'promised' without its field 'promised_id'"),

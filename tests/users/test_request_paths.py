@@ -103,7 +103,7 @@ class AllowedKeyGenerator(RedisCommandGenerator):
             return self.rng.choice((b"*", b"ann*", b"bob/", b"[ab]*/*", b"?nn/*", b"ann\\*"))
         if name == "timeout":
             return b"1" if syntax.name in STREAM_COMMANDS else b"0.001"
-        if name == "template":
+        if name == "template":  # A key pattern of SORT's BY or GET.
             return self.rng.choice((b"#", b"ann/*"))
         if name == "database":
             return b"0"
@@ -125,6 +125,7 @@ def forbidden_commands(name: str) -> list[RawCommand]:
         key_indexes = [index for index, argument in enumerate(arguments) if argument == ALLOWED_KEY]
         if {*MACHINE.keys(tuple(map(text_of, arguments)))} - {ALLOWED_KEY.decode()}:
             continue  # The generator put some other argument in a key's position.
+        # A command's form is its signature, with key positions as in Redis' COMMAND INFO.
         if not key_indexes and declaration.form.first_key is None:
             variants[arguments[1:3] if declaration.is_read else ()] = arguments
         for index in key_indexes:
@@ -190,7 +191,8 @@ def test_permission_for_all_keys_applies_only_in_the_users_databases(
     client.ask_all(("SELECT", database), ("AUTH", user_name, "pw"))
 
     for request_path, send in request_paths_for(name).items():
-        if request_path != "together":  # The other command in that batch would be refused too.
+        # "together" batches the command with another, which would be refused too.
+        if request_path != "together":
             reply = repr(send(client, arguments))
 
             expected = f"NOPERM user {user_name} lacks the right to use database {database}"

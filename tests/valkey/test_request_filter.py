@@ -45,6 +45,7 @@ def test_filter_rewrites_only_the_name_of_a_refused_command(
         (request("config", "set", "a", "b" * LOOKAHEAD_BYTES, "port", 1), b"too long"),
         (request("config", "set", "client-output-buffer-limit", "slave 1 1 1"), b"replicas"),
         (request("client", "kill", "type", "REPLICA"), b"needs that connection"),
+        # multipaxos itself logs in to Valkey as this user.
         (request("acl", "deluser", "ann", "multipaxos-keeper"), b"needs that user"),
         (request("client", "kill", "maxage", 1), b"name an ID"),
         (request("client", "kill", "/a/valkey.sock:0"), b"name an ID"),
@@ -58,7 +59,7 @@ def test_refusal_has_its_reason(sent: bytes, reason: bytes) -> None:
 
 
 def test_eviction_cannot_be_chosen_while_full() -> None:
-    """While the cluster is full, maxmemory is lowered, so eviction would delete the data."""
+    """At the cluster's storage quota, maxmemory is lowered, so eviction would delete the data."""
     sent = request("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
 
     assert RequestFilter().filter(sent) == sent

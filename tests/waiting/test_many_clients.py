@@ -78,6 +78,7 @@ def test_costly_reads_at_the_master_are_spread_over_event_loop_iterations(
     """The master answers reads synchronously, so they are never in flight."""
     element = "x" * 20_000
     cluster.ask(f"HSET h f {element}")
+    # Admission control limits requests by their cost, an estimate of processor time.
     cost_limit = 5 * SEND_COST_PER_CHARACTER * len(element)
     for module in (admission, admission_queue):
         monkeypatch.setattr(module, "IN_FLIGHT_COST_MAX", cost_limit)

@@ -14,7 +14,7 @@ import pytest
 
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.messages import SHARED_MESSAGES, snake_name
-from multipaxos.composition import MESSAGES as DECLARED
+from multipaxos.composition import MESSAGES as ALL_MESSAGE_CLASSES
 from multipaxos.instruments.lab.explain import explain
 from multipaxos.instruments.lab.explain.dispatch import EXPLAINERS
 from multipaxos.trace import KINDS, TraceEvent
@@ -108,6 +108,7 @@ SAMPLE_OVERRIDES: dict[tuple[str, str], object] = {
 
 def event(kind: str, **fields: object) -> TraceEvent:
     """Return an event of *kind* with all fields that it must have."""
+    # KINDS has the fields of each kind of event. A trailing "?" marks an optional field.
     required = {
         name: field_type for name, field_type in KINDS[kind].items() if not name.endswith("?")
     }
@@ -154,7 +155,7 @@ def test_every_message_explainer_is_named_after_an_existing_message() -> None:
         message for message, _, suffix in name_parts if suffix in ("sent", "arrived")
     }
 
-    assert explained_messages <= set(map(snake_name, DECLARED.values()))
+    assert explained_messages <= set(map(snake_name, ALL_MESSAGE_CLASSES.values()))
 
 
 @pytest.mark.parametrize("timer", list(Timer))
@@ -181,6 +182,7 @@ def test_an_unknown_kind_or_timer_is_only_named() -> None:
     assert explanation.why[1] is None
     assert explanation.why[2] == (
         "strategy-timer",
+        # A strategy is a server mixin.
         "The timer 'later' belongs to a user's strategy.",
     )
 

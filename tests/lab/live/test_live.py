@@ -34,10 +34,10 @@ def header(seconds: float, server: str = "A") -> TraceEvent:
         server,
         "trace",
         version=VERSION,
-        engine="server",
+        engine="server",  # The program that wrote the trace.
         cluster="main",
         servers=list(SERVERS),
-        clock="boot",
+        clock="boot",  # Timestamps count from the machine's boot.
         about={},
     )
 
@@ -277,8 +277,8 @@ def test_an_impossible_request_gives_a_clear_error(
 def test_a_time_range_becomes_a_run(harness: LiveHarness) -> None:
     vote: dict[str, object] = {
         "instance": 4,
-        "proposal_id": "2.A",
-        "value": {"type": "Nothing"},
+        "proposal_id": "2.A",  # Number 2 of server A.
+        "value": {"type": "Nothing"},  # A no-op.
         "text": "accepted 2.A",
     }
     harness.write(
@@ -321,6 +321,7 @@ def test_a_time_range_begins_with_the_state_before_it(harness: LiveHarness) -> N
 
 def test_a_time_range_knows_the_members_however_long_ago_they_changed(harness: LiveHarness) -> None:
     """Two acceptances are no quorum of four."""
+    # birth is a member's incarnation id, and since is the link that set the configuration.
     members = tuple(Member(uid=uid, birth="1") for uid in "ABCD")
     configuration = plain(Charter(members=members, rules=Rules(sessions_max=9), since=2))
     vote: dict[str, object] = {
