@@ -23,6 +23,7 @@ CONTRACT_CLASSES: dict[str, Any] = {
     "independence": IndependenceContract,
     "layers": LayersContract,
 }
+# Each row has a contract's id, an importing module, and a module that it must not import.
 FORBIDDEN_IMPORTS = [
     ("layers", "multipaxos.client.value", "multipaxos.runtime.ports"),
     ("layers", "multipaxos.runtime.ports", "multipaxos.client.errors"),

@@ -192,7 +192,7 @@ class History:
         return self._callers[-1]
 
     async def _keep_writing(self, count: int) -> None:
-        """Write one key *count* times in a row, so that slower callers have to reserve it."""
+        """Write one key *count* times in a row, so that slower callers must reserve (lock) it."""
         for _ in range(count):
             await asyncio.wait([self._start(self.stores[0], [("assign", KEYS[0])])])
 
@@ -308,6 +308,8 @@ def test_many_runs_are_serializable_and_reach_every_outcome() -> None:
         for call in history.calls:
             reached[getattr(call.outcome, "__name__", "result")] += 1
         for _, request in (entry for store in history.stores for entry in store.requests):
+            # These arguments show a commit shared by several calls, a reservation of keys, a
+            # condition on the hash of a read, and a write with a TTL.
             reached.update({STEPWISE_MARKER, "SADD", "EXPECT", "PX"}.intersection(request))
 
     errors = {"OddError", "CancelledError", "UnknownOutcomeError", "RefusedError"}

@@ -57,6 +57,7 @@ def test_a_failure_is_drawn_and_replays_until_the_program_is_fixed(tmp_path: Pat
     fixed = attack("--replay attack.json", write_solution(tmp_path, "one_value.py"))
 
     assert (failed.exit_code, replayed.exit_code, fixed.exit_code) == (1, 1, 0)
+    # The warning that there is no sandbox, three labels of the diagram, and the violation.
     for expected in ("unconfined", "take value=x", "logs: got x", "shows last=x", "Agreement: n"):
         assert expected in failed.output
     assert replayed.output in failed.output
@@ -131,6 +132,7 @@ def test_a_file_of_the_user_s_is_not_overwritten(tmp_path: Path) -> None:
         ("--replay bad.json --seed 2", "x", "--seed does not go with --replay"),
         ("--replay bad.json", "x", "bad.json is not a run that an attack saved"),
         ("--replay missing.json", "x", "missing.json cannot be read"),
+        # --lab shows the run in the browser UI.
         ("--port 1", "x", "add --lab"),
     ],
 )

@@ -52,6 +52,7 @@ def test_each_marked_section_has_a_program_that_rewrites_it() -> None:
     assert {*SECTION_MARKER.findall(report.FRONT_PAGE.read_text("utf-8"))} == with_headline
 
 
+# Two of the page's sections: the comparison with etcd, and the effect of the store's size.
 @pytest.mark.parametrize("name", ["etcd", "size"])
 def test_only_the_marked_section_is_rewritten(name: str, tmp_path: Path) -> None:
     copy = tmp_path / "copy.md"

@@ -54,7 +54,7 @@ def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chr
     home = tmp_path_factory.mktemp("browser")
     options = (*LOW_CPU_OPTIONS, "--single-process") if HEADLESS_SHELL else LOW_CPU_OPTIONS
     with running_browser(home, *options, width=1440, height=900, program=HEADLESS_SHELL) as driver:
-        Page(driver, "").resize()
+        Page(driver, url="").resize()
         yield driver
 
 
@@ -64,6 +64,7 @@ def page(chromium: webdriver.Chrome, lab_url: str) -> Iterator[Page]:
     _drain_console_log(chromium)
     page = Page(chromium, lab_url)
     yield page
+    # Restore the default window size and media features for the next test.
     page.resize()
     chromium.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})
     assert [entry for entry in _drain_console_log(chromium) if _is_error(entry)] == []

@@ -2,8 +2,8 @@
 Browser tests of how the lab, our web viewer for Paxos runs, shows servers' trace files.
 
 A trace is one server's event log. On the page, the ring shows the servers in a circle, the
-space-time diagram shows their messages, and a lamp shows whether an invariant holds (I1 is
-agreement). The key "2" opens the panel that starts another run.
+space-time diagram shows their messages, and an indicator ("lamp") shows whether an invariant holds
+(I1 is agreement). The key "2" opens the panel that starts another run.
 """
 
 import json
@@ -50,6 +50,7 @@ def status(page: Page, server: str) -> str:
 
 def trace_end_labels(page: Page) -> list[str]:
     """Zoom out to the whole run, and return the labels that mark where a trace ends."""
+    # The key "f" fits the run into the window.
     page.press_on_page("f")
     page.wait_for_render()
     ends = "[...document.querySelectorAll('[data-trace-end]')]"
@@ -94,6 +95,7 @@ def test_a_killed_and_restarted_server_shows_both_process_runs(
     header = json.loads(lines[0])
     started = json.loads(next(line for line in lines if "started" in line))
     later = json.loads(lines[-1])["time"] + 100
+    # "memory" says that the process started with saved state.
     restart_events = [header | {"time": later}, started | {"time": later, "memory": True}]
     restart_lines = "".join(json.dumps(event) + "\n" for event in restart_events)
     trace_paths[0].write_text("".join(half) + restart_lines, encoding="ascii")
@@ -115,6 +117,7 @@ def test_a_trace_stays_open_when_another_run_starts(
         page.wait(lambda: "no script to play" in page.text("#notice") or None, "a sentence")
         assert page.title == title
 
+        # This button starts a new simulated cluster. Branch 0 is the run that was opened first.
         page.click("[data-run=sandbox]")
         page.wait(lambda: page.title == "A cluster of your own" or None, "a cluster of one's own")
         page.click("#branches [data-branch='0']")

@@ -56,6 +56,7 @@ def test_each_scenario_opens_and_shows_its_decision(page: Page) -> None:
 
 def test_the_cause_of_a_step_is_explained_in_full(page: Page) -> None:
     script = find_scenario("04_value_survives_its_proposer").script
+    # A mark gives a script command's position in the run's events.
     marks = script_run_to_json(run_script(script))["marks"]
     position = next(mark["events"] for mark in marks if mark["command"] == "deliver C->B Prepare")
     page.open(f"#script={quote(script, safe='')}&at={position}")
@@ -151,6 +152,7 @@ def _overlap(box: Mapping[str, float], other: Mapping[str, float]) -> bool:
 
 def test_the_membership_is_drawn(page: Page) -> None:
     page.open()
+    # D is a spare server. It is "outside" until it is added; "fire" triggers one of its timers.
     script = "newcomers D\n"
     for commands, non_voters, column, line in (
         (("propose A x", "deliver all"), ["D: outside"], "is-outside", "from link 1 on: A, B, C"),
@@ -413,6 +415,7 @@ def test_messages_lost_in_bulk_do_not_hide_the_step(page: Page) -> None:
 
 def test_an_answer_shows_a_failed_condition_or_an_error(page: Page) -> None:
     commands = ("SET n x", "CAS n y z", "INCR n")
+    # Use the key-value state machine. "ask A" sends a client's command to server A.
     page.open_script("state dictionary\n" + "".join(f"ask A {c}\ndeliver all\n" for c in commands))
     page.resize(1440, 1200)
     page.press_on_page(page.keys.END)
@@ -434,6 +437,7 @@ def test_the_logs_show_who_is_behind(page: Page) -> None:
 
 
 def test_renewals_do_not_push_writes_out_of_the_logs(page: Page) -> None:
+    # Elect a master, and let the network deliver messages automatically.
     page.open_script("master\nautomatic\nadvance 3s\npropose A x\nadvance 5s\n")
     page.press_on_page(page.keys.END)
     page.wait_for_render()
@@ -498,6 +502,7 @@ def test_a_phone_shows_all_five_servers_and_the_current_event(page: Page) -> Non
     page.wait_for_render()
 
     view = page.find("#spacetime .st-scroll").rect
+    # The names with the class "is-quiet" are those of clients.
     names = page.find_all("#spacetime .st-name:not(.is-quiet)")
     assert [0 < name.rect["x"] - view["x"] < view["width"] for name in names] == [True] * 5
     assert 0 < page.find("#spacetime .st-present line").rect["y"] - view["y"] < view["height"]

@@ -25,6 +25,7 @@ from multipaxos.machines.state_machine import Command
 COMMANDS: tuple[Command, ...] = (
     ("SET", "a", "1"),
     ("INCR", "a"),
+    # APPEND's extra argument is a limit on the value's size.
     ("APPEND", "a", "x" * 2000, "1000"),
     ("APPEND", "a", "x" * 2000),
     ("SET", "a", "y", "GET"),
@@ -33,6 +34,7 @@ COMMANDS: tuple[Command, ...] = (
     ("DEL", "c", "d"),
     ("SCAN", "0", "COUNT", "1"),
     pack([("SET", "e", "5"), ("GET", "e")], reads=False),
+    # Change a replicated setting, if the configuration's version is still 0.
     ("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "3"),
     ("NONSENSE",),
 )
@@ -48,8 +50,10 @@ def snapshot_with(settings: Settings) -> Snapshot:
     state = stored_state(snapshot=Snapshot(value=Dictionary().initial(), charter=CLUSTER_CONFIG))
     server = ManualReplica(state=state, settings=settings, machine=PipelinedMachine(Dictionary()))
     for number, command in enumerate(COMMANDS, 1):
+        # `since` is the earliest link that could hold the request.
         update = Update(request_id=request(1, f"client-{number}"), command=command, since=number)
         server.decide(link_of(update))
+    # `bid` identifies B's proposal to become master.
     server.decide(NewMaster(uid="B", lease_seconds=2.0, bid="b"))
     return server.replica.snapshot
 

@@ -67,6 +67,7 @@ def test_a_server_whose_state_regresses_halts_before_it_saves_or_sends(expected_
     driver.storage.save = driver._send = effects.append  # noqa: SLF001
 
     def go_back():
+        # Any message would do.
         replica.send("B", OtherChain())
         if "instance" in expected_error:
             replica.instance -= 1

@@ -133,6 +133,7 @@ def test_a_read_that_an_older_chain_lacks_fails_alone() -> None:
     state = Map({"a": "1"})
     reads = pipeline(("GET", "a"), ("XLEN", "s"), reads=True)
 
+    # Version 6 of the state machine has no streams.
     _, results = DICTIONARY.of_version(6).apply(state, reads)
 
     assert results == ("1", Failure("ERR unknown command 'XLEN'"))
@@ -341,6 +342,7 @@ def test_the_first_release_does_not_limit_append() -> None:
         pack_conditional([], [("SET", "a", "2"), ("HSET", "h", "field")]),
         pack_conditional([], [("SET", "a", "2"), ("NOSUCH",)]),
         pack_conditional([], [("SET", "a", "2"), ("LPOP", "a")]),
+        # WATCHED, like AT below, is a transaction's condition, not a command.
         pack_conditional([], [("SET", "a", "2"), ("WATCHED", "a")]),
         pack_conditional([], []),
         pack_conditional([("AT", "never")], [("SET", "a", "2")]),
@@ -356,7 +358,9 @@ def test_validating_a_request_while_it_runs_equals_validating_it_first(
     """An invalid command rolls back the transaction; a command that merely fails does not."""
     before = Map({"a": "1"})
 
-    after, result, _, _ = apply_within_quota(0, DICTIONARY, measure_state(before), command, time=0)
+    after, result, _, _ = apply_within_quota(
+        quota_mib=0, machine=DICTIONARY, before=measure_state(before), command=command, time=0
+    )
 
     assert (after.state, result) == apply_safely(DICTIONARY, before, command)
 

@@ -49,7 +49,7 @@ def test_an_older_copy_of_a_queued_update_changes_nothing() -> None:
     server = server_with_queued_write()
     decide_other_clients_writes(server, 10)
 
-    server.replica.propose_update(request(), ("SET", "mine"), 1)
+    server.replica.propose_update(request(), ("SET", "mine"), since=1)
     assert outcomes(server.replica.take_outbox()) == []
     assert outcomes(server.decide(link_of(write("mine", since=1)))) == []
 
@@ -60,7 +60,7 @@ def test_an_older_copy_of_a_queued_update_changes_nothing() -> None:
 def test_an_update_is_not_applied_after_a_later_one_of_its_client() -> None:
     """The update's ``since`` must not advance when the later request's session is evicted."""
     server = server_with_queued_write()
-    server.decide(link_of(write("later", 2)))
+    server.decide(link_of(write("later", number=2)))
 
     answers = decide_other_clients_writes(server, 5)
 
@@ -73,7 +73,7 @@ def test_an_update_is_dropped_if_one_link_applies_and_evicts_a_later_request() -
     server = server_with_queued_write()
     others = (write("x", client=name) for name in "ab")
 
-    assert outcomes(server.decide(link_of(write("later", 2), *others))) == [FORGOTTEN]
+    assert outcomes(server.decide(link_of(write("later", number=2), *others))) == [FORGOTTEN]
 
 
 def test_updates_blocked_by_a_script_do_not_count_against_the_queue_limit() -> None:

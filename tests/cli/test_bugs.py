@@ -106,6 +106,7 @@ def test_a_beginner_demo_has_no_violation_without_its_bug(name: str) -> None:
 @pytest.mark.slow
 def test_a_shrunk_run_keeps_three_servers_and_refers_to_the_bugs_command() -> None:
     """Two servers could break the rule, but never choose two values."""
+    # The bug counts one acceptor's promise twice.
     report = (
         CliRunner().invoke(main, ["simulate", "--bug", "doubled-promise", "--seed", "1"]).output
     )
@@ -153,6 +154,7 @@ def test_bugs_are_available_as_json() -> None:
     assert [bug["name"] for bug in listed] == list(BUGS)
     assert single_bug in listed
     assert single_bug["breaks"] == ["I8 SavedBeforeSent", "I4 ValueIsSafe", "I1 Agreement"]
+    # "shortest" lists the shortest counterexamples.
     assert single_bug["shortest"][-1]["breaks"] == "I1 Agreement"
     assert PromisesWithoutRecord.__name__ in single_bug["code"]
 
@@ -184,4 +186,5 @@ def test_a_client_port_bug_gets_its_fault_profile_even_with_a_given_seed() -> No
     """Otherwise the run would pass, as if the bug did no harm."""
     arguments = ["simulate", "--bug", "pop-from-own-state", "--seed", "1", "--seconds", "0.01"]
 
+    # "waiting" is the fault profile for blocking commands.
     assert "waiting" in CliRunner().invoke(main, arguments).output

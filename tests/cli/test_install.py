@@ -6,7 +6,8 @@ system programs; ``tools/hosts`` uses a real systemd. ``run`` runs a ``multipaxo
 fixture ``in_a_folder`` changes to an empty directory.
 
 In a status, "rules" are the replicated settings, and "hears" lists the peers in contact. After a
-recovery, the new chain "succeeds" the old chain, which is "given up for" the new chain.
+forced recovery from quorum loss, the new chain "succeeds" the old chain, which is "given up for"
+the new chain. A proxy forwards Redis clients' commands to the servers.
 """
 
 import json
@@ -42,6 +43,7 @@ def fake_statuses(members: str, serving: str, **overrides: object) -> StatusResp
         "link": 1,
         "members": [{"uid": uid, "votes": True} for uid in members],
     }
+    # "state" names the state machine: the built-in "register", or a user's "module:Class".
     machine = {"state": "register", "rules": {"machine_version": 7}}
     status: dict[str, Any] = {**chain, **machine, "phase": "serving", **overrides}
     uids = dict.fromkeys("ABC" + members)
@@ -209,6 +211,7 @@ def test_proxies_restart_after_the_servers(exit_codes: dict[str, int], expected_
 
     assert simulate_install("", lambda _: recovered, exit_codes)[0] == expected_steps
 
+    # These files tell proxies and clients about the recovery.
     assert b"9c61.2" in read_all_files()["main/P/cluster.chain"]
     assert (
         read_all_files()["main/clients/cluster.chain"] == read_all_files()["main/P/cluster.chain"]
@@ -258,6 +261,7 @@ FAKE_PROGRAMS = {
     "bin/chown": "",
     "bin/journalctl": "",
     "bin/logger": "grep ' info ' >>$HOME/journal",
+    # Exit code 5 means that the server halted on purpose, and must not be restarted.
     "bin/systemctl": """case $* in
         *SubState*) cat $HOME/state ;;
         *ActiveState*) sed s/running/active/ $HOME/state ;;
@@ -300,6 +304,7 @@ def run_install_script(root: Path, *options: str, folder: str = "main/A") -> tup
     """Copy *folder* to the host at *root* and run its script; return exit code and output."""
     run("setup main")
     path = Path(shutil.copytree(folder, root / "copy"), "install.sh")
+    # Drop the system group, and shorten the script's wait.
     text = path.read_text().replace(" -g multipaxos", "").replace("_max=1800", "_max=3")
     for prefix in ("/etc/", "/opt/", "/usr/local/"):
         text = text.replace(prefix, f"{root}{prefix}")
@@ -459,6 +464,7 @@ def test_a_folder_with_a_reverted_change_is_not_outdated(host: Path) -> None:
     run("setup main --renew")
 
     assert run_install_script(host)[0] == 0
+    # These files hold the folder's history, by which a host detects an outdated copy.
     for path in (*Path().glob("main/**/revisions"), host / "etc/multipaxos/revisions"):
         path.unlink()
     assert run_install_script(host) == (0, "A: is up to date\n")

@@ -212,6 +212,7 @@ def test_a_watch_continues_at_another_server(cluster: SocketCluster, value: Valu
 def test_a_watch_knows_its_chain_before_it_is_read(cluster: SocketCluster, value: Value) -> None:
     """The watch's starting link means nothing to servers that were wiped meanwhile."""
     cluster.set_members(A, B, C)
+    # A watch is a stream of changes; `chain` is the id of the replicated log.
     with value.watch() as changes:
         cluster.chain = "second"
         cluster.run_as_other_client("SET", "x")
@@ -318,6 +319,7 @@ def test_a_backend_closed_while_connecting_keeps_no_connection() -> None:
 # -- server identities -----------------------------------------------------------------------------
 
 IDENTITIES = {A: Identity("main", "A"), B: Identity("main", "B")}
+"""The cluster name and server name that the client expects at each address."""
 
 
 def test_servers_of_another_cluster_get_no_request(cluster: SocketCluster) -> None:
@@ -380,6 +382,7 @@ def test_a_watch_on_a_bytes_key_reports_bytes(dictionary: Value) -> None:
 def test_a_transaction_is_atomic(dictionary: Value) -> None:
     commands = (("INCR", "n"), (b"SET", b"k", b"\xff"))
 
+    # The first argument has the values that keys must have for the transaction to run.
     assert dictionary.transaction({"n": "1"}, *commands) is None
     assert dictionary.transaction({"n": None, "k": None}, *commands) == [1, True]
     assert dictionary.transaction({b"k": b"\xff"}, ("GET", "k"), ("GET", "n")) == [b"\xff", b"1"]

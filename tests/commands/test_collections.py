@@ -100,6 +100,7 @@ def test_a_server_uses_a_new_seed_for_each_request(name: str) -> None:
     setup_command, *_ = setup_commands_for(name)
     random_command = name.encode(), setup_command[1]
     script = b"EVAL", b"return redis.call(ARGV[1], KEYS[1])", b"1", *random_command[::-1]
+    # Our one-request form of MULTI/EXEC: each command is preceded by its length.
     transaction = b"TRANSACTION", b"2", *random_command
 
     def reply_to(request: RawCommand) -> Any:
@@ -375,4 +376,5 @@ def test_a_custom_command_with_a_built_in_name_gets_no_seed_or_reply_shape() -> 
     for name in CustomMachine.forms:
         action = interpret([name.encode(), b"key"], client_state=client_state, config=config)
 
+        # The action is to propose the command unchanged, without a request id.
         assert action == Propose(None, (name, "key"), client_state.encoding)

@@ -41,7 +41,11 @@ A server of that release would apply the same link differently, and lose acknowl
 
 @pytest.mark.parametrize("version", range(1, LAST_RELEASED_VERSION + 1))
 def test_a_released_version_has_the_commands_of_its_release(version: int) -> None:
-    released = {line.split()[1]: line for since, line in RELEASED_DECLARATIONS if since <= version}
+    released = {
+        line.split()[1]: line
+        for introduced_in, line in RELEASED_DECLARATIONS
+        if introduced_in <= version
+    }
     forms = Dictionary().of_version(version).forms.values()
 
     declared = {f"{'reads' if form.reads else 'writes'} {form.usage}" for form in forms}

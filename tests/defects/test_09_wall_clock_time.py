@@ -79,6 +79,7 @@ def test_boot_time_is_no_wall_clock() -> None:
 
 def test_a_follower_waits_out_the_whole_lease_after_its_clock_was_reset() -> None:
     """A reboot resets the clock to zero, so a saved time would be meaningless."""
+    # `compose` builds a replica class from mixins, here with those for a master and its lease.
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
     cluster.preset_master("A")
     cluster.start()
@@ -95,6 +96,7 @@ def test_a_follower_waits_out_the_whole_lease_after_its_clock_was_reset() -> Non
     cluster.run_for(0.02)
     cluster.deliver_forged("C->B", prepare, instance=2)
 
+    # "2.C" is proposal number 2 of server C.
     assert refused == ["refused Prepare 2.C: the lease of A has not expired"]
     assert cluster.refusals("B") == refused
     assert cluster.promised("B") == prepare.proposal_id

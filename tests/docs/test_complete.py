@@ -15,7 +15,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from harness.virtual.users import running
+from harness.virtual.users import ServerWithUsers
 from tests.docs.commands import SUBCOMMANDS, WRAPPER_SCRIPTS, check_command
 from tests.docs.documents import LOCAL_LAB_URL, ROOT, documents, prose_lines, read, section
 from tests.docs.tables import table_rows
@@ -84,7 +84,7 @@ def test_documented_configuration_keys_match_the_parser() -> None:
 
 
 def test_every_field_of_the_status_is_described(tmp_path: Path) -> None:
-    with running(tmp_path, None) as deployment:
+    with ServerWithUsers(tmp_path, None) as deployment:
         printed = json.loads(deployment.server.status())
     table = table_rows(section(COMMANDS_PAGE, "## Fields of a status"), ("field", "meaning"))
     described = {word for names, _ in table for word in code_spans(names)}
@@ -176,6 +176,7 @@ def test_documented_methods_for_strategies_exist() -> None:
     (sentence,) = re.findall(r"Strategies can also use ([^.]*)\.", read(STRATEGIES_PAGE))
     documented = code_spans(sentence)
 
+    # One known method, to show that the right sentence was parsed.
     assert "take_later" in documented
     for name in documented:
         assert hasattr(BaseReplicatedValue, name) or name == "rng"
@@ -186,6 +187,7 @@ def test_documented_methods_for_strategies_exist() -> None:
 
 def test_the_trace_reference_matches_the_schema() -> None:
     reason_fields = {name for names in documented_reasons().values() for name in names}
+    # In the schema, a trailing "?" marks an optional field.
     kinds = {kind: {name.strip("?") for name in fields} for kind, fields in KINDS.items()}
 
     assert {kind: set(fields) for kind, fields in documented_kinds().items()} == {
@@ -204,6 +206,7 @@ def test_the_trace_reference_lists_its_version_and_enum_values() -> None:
     text = read(TRACE_PAGE)
 
     assert f"**version {VERSION}** of the schema" in text
+    # ENGINES are the kinds of program that write traces; STATUSES are outcomes of requests.
     for word in (*ENGINES, *STATUSES, *DISK_FAULTS):
         assert f"`{word}`" in text, word
 
@@ -253,6 +256,7 @@ def test_every_scenario_has_a_topic() -> None:
 
 def test_the_reading_order_leaves_nothing_out() -> None:
     page = read("docs/reading-the-code.md")
+    # The modules of optional strategies need not be listed.
     by_strategy = {f"{name.replace('-', '_')}.py" for name in NOT_PLAIN + OPT_IN + MASTER_ONLY}
     product = ROOT / "src/multipaxos"
     packages = [path.parent for path in product.glob("instruments/*/__init__.py")]

@@ -19,6 +19,7 @@ def documented_kinds() -> dict[str, tuple[str, ...]]:
     fields_by_kind = {}
     for row in table_rows(read(TRACE_PAGE), header):
         kinds, fields, _ = row
+        # The protocol's events also carry their log slot ("instance") and a description.
         common_fields = ("instance", "text") if row in protocol_rows else ()
         for kind in _QUOTED.findall(kinds):
             fields_by_kind[kind] = (*_QUOTED.findall(fields), *common_fields)

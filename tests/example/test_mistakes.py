@@ -119,6 +119,7 @@ MISTAKES = {
     ),
     # master_strategy.py
     "any candidate skips phase 1": (
+        # "own-office": only the current master may skip phase 1.
         Edit("self.state.last_link.master == self.uid and ", ""),
         "own-office",
     ),

@@ -71,6 +71,7 @@ def test_the_shortest_counterexample_of_a_chain_bug_is_found(bug: Bug, disaster:
     assert result.violation is not None
     assert result.violation.name == disaster.breaks
     assert (len(result.path), result.states) == (disaster.steps, disaster.states)
+    # `unexplored` names the strategies that would hide this bug.
     without = (*NOT_EXPLORED, *bug.unexplored)
     strategies = strategy_names(master=bug.master, without=without)
     bounds = ChainBounds(**{"master": bug.master, **bug.bounds})  # type: ignore[arg-type]

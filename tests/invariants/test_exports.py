@@ -32,8 +32,8 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 
-REGISTER = Register()
-DICTIONARY = Dictionary()
+REGISTER = Register()  # The state machine with a single value, which needs no key.
+DICTIONARY = Dictionary()  # The key-value state machine.
 
 
 def call(name: str, *command: str, at: tuple[float, float], **rest: Any) -> Operation:

@@ -108,6 +108,7 @@ def test_a_voter_must_have_its_vote_and_have_caught_up(deployment):
 
 def test_a_voter_without_a_server_says_why(deployment):
     del deployment.probe_results["a"]
+    # This file records which voter the state directory belongs to.
     (deployment.directory / "replica").write_text("a")
     assert deployment.run_ready(peers="b c").startswith(
         "1 Not ready: this replica's server, a, does not"
@@ -146,6 +147,7 @@ def test_only_a_declared_client_or_a_stopped_replica_needs_no_cluster(deployment
     }
 
     assert deployment.run_ready(me="d").startswith("0 Ready: this replica is only a client")
+    # This variable keeps the replica from starting its server.
     assert deployment.run_ready(stopped="1") == "0 Ready: MULTIPAXOS_STOPPED is set."
     assert deployment.run_ready().startswith(
         "1 Not ready: no server of a founded cluster answers (a: no m"

@@ -42,6 +42,7 @@ def test_every_caption_is_backed_by_a_check() -> None:
 
 
 def test_a_section_may_span_several_lines() -> None:
+    # "show" prints the servers' states. The expected output follows the line "----".
     scenario = parse_scenario(
         "07b_why",
         "# Why the highest: A or B.\n# It is told here.\n# Why: one\n# two: three\n"

@@ -38,6 +38,7 @@ advance 1s
 """
 
 UNCHECKED_INVARIANTS = (PROGRESS, STEPS_ALLOWED)
+"""Liveness, and refinement of the formal specification."""
 
 
 def event_kinds(script: str) -> list[str]:
@@ -87,6 +88,7 @@ def test_an_invalid_script_gives_a_clear_error(script: str, error_text: str) -> 
     "script",
     [
         "propose A x\nadvance 1000000s",
+        # Pause A at its first read of the clock.
         "stall A 1000000s at reading 1\npropose A x\nadvance 9s",
         "faults cruel 600s\nclients 20 9 500s\nadvance 600s",
     ],
@@ -108,6 +110,7 @@ def test_a_run_that_times_out_gives_a_clear_error() -> None:
 
 
 def test_linearizability_is_checked_at_the_end() -> None:
+    # The injected bug lets any server answer a read from its own state.
     script = """\
 bug read-from-anybody
 propose A x
@@ -133,7 +136,7 @@ def test_a_run_with_too_many_requests_is_not_said_to_be_linearizable() -> None:
     ]
 
 
-@pytest.mark.usefixtures("search_gives_up")
+@pytest.mark.usefixtures("search_gives_up")  # The search is that of the linearizability checker.
 def test_a_run_whose_search_gave_up_is_not_said_to_be_linearizable() -> None:
     run = script_run_to_json(run_script(AUTOMATIC_DELIVERY_SCRIPT))
 
@@ -210,6 +213,7 @@ def test_a_fork_under_manual_delivery_does_not_advance_time(keep_duration: bool)
     assert forked.stage.events[-1].kind == "crashed"
 
 
+# "flow" and "hold" turn automatic delivery on and off. "show" prints the servers' states.
 @pytest.mark.parametrize(
     "command", ["delay #7 100ms", "flow", "hold", "crash B before save", "advance 1ms"]
 )
@@ -255,6 +259,7 @@ def test_a_bad_fork_gives_a_clear_error(
 
 
 def test_a_membership_change_is_ignored_by_the_linearizability_check() -> None:
+    # "newcomers" starts spare servers that are not members yet.
     script = "newcomers D\npropose A x\ndeliver all\nadd D\ndeliver all\nread B\ndeliver all\n"
 
     events = run_script(script).stage.events

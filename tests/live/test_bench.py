@@ -128,6 +128,7 @@ def test_a_disconnected_client_continues_at_the_next_server() -> None:
 
 def test_increments_are_counted_per_client() -> None:
     with running_fake_servers(lambda _: [b":1\r\n"]) as [server]:
+        # With `counting`, each client increments a counter of its own.
         data_set = DataSet(counting=True)
         result = run_load(server.endpoint, load=Load(clients=4), requests=40, data_set=data_set)
 
@@ -313,6 +314,7 @@ def test_a_swallowed_interruption_is_raised_again(installer: str, signal_name: s
 
 
 def test_existing_servers_are_measured_and_left_unchanged(tmp_path: Path) -> None:
+    # "dictionary" is the key-value state machine.
     with running_quiet_cluster(tmp_path, "dictionary") as cluster:
         with cluster.client("A") as client:
             client.execute("SET", "mine", "1")

@@ -163,6 +163,7 @@ def _is_saved(event: Mapping[str, Any], server: str) -> bool:
 
 def _is_healed_value_chosen(event: Mapping[str, Any]) -> bool:
     value = event.get("link")
+    # A server either counts the quorum itself ("resolved"), or is told by a peer ("learned").
     return event["kind"] in ("resolved", "learned") and "healed" in json.dumps(value)
 
 
@@ -226,6 +227,7 @@ def test_a_lab_under_nohup_outlives_its_terminal(tmp_path: Path) -> None:
         lab.stop()
 
 
+# "unforked" bypasses the fork server, so that the processes have their real parents.
 @pytest.mark.usefixtures("unforked")
 def test_no_server_outlives_a_lab_that_is_killed(lab: LabProcess) -> None:
     lab.set("A", "x")

@@ -1,5 +1,5 @@
 """
-Real servers and proxies that hit a bug, or lack Lua, keep serving if they can, or else exit.
+Real servers and Redis proxies that hit a bug, or lack Lua, keep serving if they can, or else exit.
 
 The bugs are injected by patching the program before it starts. A busy connection is handed off to
 the I/O worker, a separate fast path.
@@ -112,6 +112,7 @@ def test_servers_and_a_proxy_log_internal_errors_and_keep_serving(
     program = patched_program(INJECTED_BUGS, tmp_path)
     cluster.start(*UIDS, options=["--quiet"], program=program)
     cluster.wait_until_serving(*UIDS)
+    # This only picks two free addresses. The proxy serves its metrics at the `peer` address.
     (proxy_addresses,) = loopback_servers("P").values()
     options = (
         "--listen",

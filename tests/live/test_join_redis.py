@@ -56,6 +56,7 @@ def parse_address(url):
 def test_the_port_is_open_before_the_cluster_exists(machine):
     *voters, extra = (f"127.0.0.1:{machine.free_port()}" for _ in range(4))
     shared_variables = {"peers": " ".join(voters), "secret": SECRET}
+    # `me` is the replica's own address. This replica is not a voter.
     _, url = start_with_proxy(machine, **shared_variables, me=extra, state_dir="extra")
     socket.create_connection(parse_address(url)).close()
     (first, voter_url), *_ = [
@@ -107,6 +108,7 @@ def test_a_proxy_warns_only_if_it_is_terminated_while_in_use(machine):
 def test_the_proxy_requires_a_password_and_refuses_flushall(machine):
     peers = single_peer_list(machine)
     other = SECRET.upper()
+    # With MULTIPAXOS_STOPPED, the program starts neither a server nor a proxy.
     _, old_url = start_with_proxy(machine, peers=peers, secret=other, stopped="1")
     assert not machine.proxy_pids()
     _, url = start_with_proxy(machine, peers=peers, secret=f"{SECRET},{other}")

@@ -61,6 +61,7 @@ def running_with_stdout(
 
 def is_serving(client: Client) -> bool:
     try:
+        # The status has a chain id once the cluster is bootstrapped.
         return bool(client.status()["chain"])
     except ClientError:
         return False
@@ -144,6 +145,7 @@ def test_every_line_of_a_json_log_is_an_object(tmp_path: Path) -> None:
         texts = [record["text"] for record in records]
         assert texts[0].startswith("server A of cluster live")
         assert "ready" in texts
+        # A "resolved" event reports a decided link, whose "updates" are the clients' requests.
         chosen = [
             record["link"].get("updates") for record in records if record["event"] == "resolved"
         ]
@@ -204,6 +206,7 @@ def test_a_server_continues_while_its_terminal_is_stopped(tmp_path: Path) -> Non
     os.close(terminal)
 
 
+# "unforked" bypasses that, so that the servers are real children of the killed process.
 @pytest.mark.usefixtures("unforked")
 def test_a_killed_cluster_leaves_no_server_behind(tmp_path: Path) -> None:
     """A closed pipe does not stop a server, so each watches for its parent's exit."""

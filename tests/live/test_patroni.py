@@ -25,6 +25,7 @@ pytestmark = pytest.mark.live
 TOOLS = Path(__file__).parents[2] / "tools" / "patroni"
 EXIT_MISSING_DEPENDENCY = 3
 
+# The transaction runs only if the key still names the killed primary.
 FAILOVER_PROGRAM = """
 import failover, hosts, yaml
 from multipaxos.patroni.config_section import read_section
@@ -43,6 +44,7 @@ failover.main()
 
 
 def test_postgresql_fails_over_and_loses_no_committed_row() -> None:
+    # Make the subprocess pick its ports from the same range as this test process.
     program = (
         f"from multipaxos.instruments.cli import processes; processes.PORTS = {processes.PORTS}"
     )

@@ -187,6 +187,7 @@ def test_a_halting_server_logs_the_reason_and_its_state_file_once(
 
         path = cluster.state_directory / "A.state"
         (line,) = [line for line in halting.lines if "It is over." in line]
+        # "log" is the storage format.
         assert line == f"Server A stops: It is over. (Its state: {path}, as log.)"
         assert halting.exit_code == exit_code
     finally:
@@ -233,6 +234,7 @@ def test_the_trace_file_gets_the_events_under_quiet(tmp_path: Path) -> None:
     try:
         cluster.start(*UIDS, options=["--quiet", "--trace", str(trace)])
         link = cluster.propose("A", "traced").link
+        # A "resolved" event says that a value was chosen; "instance" is the link's number.
         resolved = f'"kind": "resolved", "instance": {link},'
         assert wait_until(
             lambda: resolved in trace.read_text(encoding="ascii"), seconds=WAIT_SECONDS_MAX
@@ -285,6 +287,7 @@ def test_the_trace_records_start_stop_and_client_outcomes(tmp_path: Path) -> Non
             process_runs.append([])
         process_runs[-1].append(event)
     first, *middle, last = process_runs.pop()
+    # The header's "engine" says what wrote the trace: a real server or a simulator.
     assert (first.fields["engine"], last.kind) == ("server", "stopped")
     assert process_runs[1][0].fields["clock"] == first.fields["clock"]
     assert middle[0].kind == "started"

@@ -25,6 +25,7 @@ pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ResizableCluster]:
     """Yield A, and B with a restored copy of A's state. They do not know of each other."""
+    # The servers run the key-value state machine ("dictionary").
     cluster = ResizableCluster(tmp_path, "AB", "--state", "dictionary", "--master")
     try:
         cluster.start("A", config_uids="A")
@@ -60,6 +61,7 @@ def test_an_obsolete_chain_is_backed_up_only_on_request(cluster: ResizableCluste
     good_backup = file.read_bytes()
     cluster.processes["B"].kill()
 
+    # With --stale, a server's local state is backed up without a quorum.
     for options in ([], ["--stale"]):
         code, output = cluster.run_cli("backup", str(file), "--force", *options, config_uids="AB")
         assert (code, "the chain of A was given up" in output) == (1, True)

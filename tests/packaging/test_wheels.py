@@ -25,6 +25,7 @@ ROOT = Path(__file__).parents[2]
 STANDALONE = ROOT / "packaging" / "composable-paxos"
 CLIENT = ROOT / "packaging" / "multipaxos-client"
 
+# The recipes are client-side locks and the like. ReplicatedValue is the embedded server.
 USE_THE_CLIENT = """
 import asyncio, pkgutil, sys, multipaxos, multipaxos.recipes
 for package in (multipaxos.client, multipaxos.recipes):

@@ -38,7 +38,7 @@ def test_the_leader_gets_a_value_chosen_without_phase_1() -> None:
     """
     One round trip suffices: the accept request, and its acceptance.
 
-    3: in normal operation only phase 2 is executed for an instance.
+    Section 3: in normal operation only phase 2 is executed for an instance.
     """
     cluster = ClusterWithReservedNumber()
 
@@ -70,7 +70,7 @@ def test_an_ordinary_proposer_takes_over_the_leaders_value() -> None:
     """
     What the leader got chosen without phase 1 binds every proposer after it.
 
-    3: a new leader executes phase 1 and finds what may have been chosen.
+    Section 3: a new leader executes phase 1 and finds what may have been chosen.
     """
     cluster = ClusterWithReservedNumber()
     cluster.skip_prepare("A", RESERVED, "x")
@@ -90,7 +90,7 @@ def test_an_ordinary_promise_shuts_the_leader_out() -> None:
     """
     Once a majority has promised an ordinary number, the leader's request comes too late.
 
-    3: an old leader may be superseded at any time; safety needs no agreement on who leads.
+    Section 3: an old leader may be superseded at any time; safety needs no agreement on who leads.
     """
     cluster = ClusterWithReservedNumber()
     cluster.propose("C", "z")
@@ -112,7 +112,7 @@ def test_the_leader_goes_on_with_phase_1_when_refused() -> None:
     """
     A preempted leader prepares a higher number, and adopts the value that is reported.
 
-    3: skipping phase 1 is for the one number only.
+    Section 3: skipping phase 1 is for the one number only.
     """
     cluster = ClusterWithReservedNumber()
     cluster.propose("C", "z")

@@ -22,8 +22,9 @@ def test_submissions_are_graded_from_a_folder_or_a_file_per_student(tmp_path: Pa
         (tmp_path / name).write_text(source)
     (tmp_path / "link").symlink_to(tmp_path / "anna")
 
-    grades = list(grade(tmp_path, exercises(), []))
+    grades = list(grade(tmp_path, exercises(), names=[]))
 
+    # The columns are student, exercise, verdict and checks passed.
     assert [row.cells[:4] for row in grades] == [
         ("=1+1", "quorum", "wrong", "3/7"),
         ("anna", "quorum", "right", "7/7"),

@@ -79,7 +79,7 @@ def test_the_original_reply_arrives_from_another_server(
     cluster.run_until(lambda: master.queue)
     harness.cannot_send.add(harness.current_server)
     cluster.run()
-    assert master.snapshot.proxies is not None
+    assert master.snapshot.proxies is not None  # The proxy's session has been recorded.
     fail_current_server(cluster, harness)
     cluster.run(2.5)
 
@@ -99,8 +99,9 @@ def test_other_clients_do_not_evict_the_proxys_sessions(
 
     for number in range(20):
         link = cluster.servers[cluster.master].instance
+        # The arguments are a client id, a sequence number and the earliest possible link.
         cluster.ask(f"MULTIPAXOS PROPOSE other{number} 1 {link} SET a b")
-    assert cluster.servers["A"].replica.snapshot.forgotten_before
+    assert cluster.servers["A"].replica.snapshot.forgotten_before  # Sessions were evicted.
     assert not applied.read()
     cluster.run(2)
 
@@ -260,6 +261,7 @@ def test_subscribers_are_disconnected_only_if_no_server_has_their_messages(
     cluster.run()
 
     for server in [cluster.servers[uid] for uid in cluster.followers[:servers_with_gap]]:
+        # Pretend that the server has discarded all messages published so far.
         server.back_end.message_log.complete_after = server.instance - 1
     fail_current_server(cluster, harness)
     harness.ask("PUBLISH news 2")

@@ -11,5 +11,5 @@ def simulation() -> Iterator[RecipeSimulation]:
     """Yield a simulated cluster, and kill its simulated client processes afterwards."""
     simulation = RecipeSimulation()
     yield simulation
-    for program in simulation.programs:
-        program.die()
+    for client_process in simulation.programs:
+        client_process.die()

@@ -276,7 +276,7 @@ def to_a(message: Any = None, **fields: Any) -> Envelope:
         instance=0,
         sender="B",
         receiver="A",
-        message=message or Sync(votes_from=0),
+        message=message or Sync(votes_from=0),  # The sender has been a voter since link 0.
     )
     return replace(envelope, **fields)
 

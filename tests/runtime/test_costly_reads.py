@@ -45,6 +45,7 @@ class ReadHarness:
         self.log = ChangeLog(1)
         self.driver: Any = SimpleNamespace(halted=False, replica=self.replica.replica)
         requests: Any = self
+        # "look" is only the prefix of the internal client's id.
         barrier = partial(InternalClient("look", requests, self.clock).submit, READ_BARRIER)
         self.reads = CostlyReads(
             self.replica.replica, barrier, TimeSlicer(self.clock), self.clock, self.log
@@ -67,6 +68,7 @@ class ReadHarness:
 
     def begin_read(self, *command: str) -> None:
         assert self.reads.must_run_locally(command)
+        # With `is_quick`, the read would run in one step instead of in time slices.
         self.cancel = self.reads.begin(command, self.outcomes.append, is_quick=False)
 
     def answer_barrier(self, outcome: Outcome) -> None:
@@ -74,6 +76,7 @@ class ReadHarness:
         on_outcome(outcome)
 
     def learn(self, *command: str) -> None:
+        # `since` is the earliest link that could hold the request.
         update = Update(
             request_id=request(self.replica.replica.instance, "w"), command=command, since=1
         )
@@ -157,6 +160,7 @@ def test_a_scan_finds_what_links_add_in_between() -> None:
     harness.learn("FLUSHALL")
     harness.learn("SET", "d", "4")
     assert scan() == ("0", ("d",))
+    # Simulate a catch-up from a snapshot, whose individual changes are unknown.
     harness.log.record(Changes(link=9, changes=None))
     harness.replica.replica.snapshot = replace(
         harness.replica.replica.snapshot, value=Map({"e": "5"})

@@ -8,6 +8,7 @@ from multipaxos.runtime.node.node import DISK_PROBE_SECONDS
 
 
 def test_a_server_probes_its_disk_a_minute_after_its_last_save(tmp_path: Path) -> None:
+    # The cluster runs in virtual time. A master's lease renewals would cause saves of their own.
     cluster = Cluster(tmp_path, has_master=False, seed=1)
     storage = cluster.servers["A"].storage
     cluster.run(DISK_PROBE_SECONDS / 2)

@@ -32,6 +32,7 @@ def test_all_servers_report_that_a_majority_has_lost_its_state(
     for uid in "ABC":
         assert f"server {uid}: does not take part: A, B lost their state" in caplog.text
     assert "waiting cannot help" in status_advice(cluster)
+    # That command forces a new cluster from the state of one surviving server.
     assert "'multipaxos recover'" in status_advice(cluster)
     statuses = {uid: json.loads(server.status()) for uid, server in cluster.servers.items()}
     assert choose_survivor(statuses) == "C"

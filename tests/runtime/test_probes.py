@@ -21,12 +21,13 @@ from multipaxos.runtime.peers.receiving import DropReason
 
 def probe_reply(probe_id: str) -> IAmAt:
     """Return the reply of a peer that has state (is not ``newborn``) and link 0 (``founding``)."""
+    # Link 0 names the chain, its state machine and its initial members.
     founding = Founding(chain_id="9c61", machine_kind="register", founders=())
     return IAmAt(
         asked_in=probe_id,
         birth="a200",
         newborn=False,
-        may_have_voted_on=6,
+        may_have_voted_on=6,  # A link number.
         founders=(),
         founding=founding,
         release=1,

@@ -1,4 +1,4 @@
-"""Tests the order in which the DNS resolver offers a server's addresses to a proxy."""
+"""Tests the order in which the DNS resolver offers a server's addresses to our Redis proxy."""
 
 from multipaxos.configuration.address import Address
 from multipaxos.runtime.peers.resolver import Resolver
@@ -6,7 +6,7 @@ from multipaxos.runtime.peers.resolver import Resolver
 
 def test_an_address_that_has_failed_is_tried_last() -> None:
     """A host name may have several addresses, of which only some reach the server."""
-    resolver = Resolver(lambda: None)
+    resolver = Resolver(on_change=lambda: None)
     name = Address(host="a.example.org", port=7001)
     first, second = ("10.0.0.1", 7001), ("10.0.0.2", 7001)
     resolver.track([name])

@@ -40,6 +40,7 @@ class Subscriber:
 
     def change_master(self) -> list[Any]:
         """Change the master, and return what arrives."""
+        # The server's view of who is master, and of how far the chain has come.
         role = Role(link=6, master=NEW_MASTER, master_has_lease=True)
         vars(self.service.server).update(role=lambda: role)
         self.service.clock.pump([0.1] * 5)

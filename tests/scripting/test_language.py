@@ -97,6 +97,7 @@ def test_commands_and_libraries_return_what_they_do_in_redis(
         ("redis.call('get', {})", "ERR Lua redis lib command arguments must be strings or"),
         ("redis.call('set', 'k')", "ERR Wrong number of args"),
         ("redis.call('evalsha', 'a', 1, 'k')", "ERR This Redis command is not allowed"),
+        # MULTIPAXOS is our administrative command, and TRANSACTION our one-request MULTI/EXEC.
         ("redis.call('multipaxos', 'recover', 'x')", "ERR This Redis command is not allowed"),
         ("redis.call('transaction')", "ERR Unknown Redis command"),
         ("#!lua flags=no-writes\nredis.call('del', 'k')", "ERR Write commands are not allowed"),

@@ -151,7 +151,7 @@ def test_no_write_overtakes_the_last_attempt_of_a_script(cluster: Cluster) -> No
 
 
 def test_an_expiry_time_that_a_slow_script_has_observed_does_not_shift(cluster: Cluster) -> None:
-    """A fingerprint covers the instant of the expiry, which a later link would move."""
+    """Our FINGERPRINT command hashes a key with its expiry time, which a later link would move."""
     slow = cluster.connect()
     holder = cluster.connect()
     holder.ask("SET", "lock", "me", "EX", 99)
@@ -207,7 +207,7 @@ def test_without_a_master_a_slow_script_is_refused_if_each_attempt_conflicts() -
 def test_scripts_pause_once_the_inline_time_budget_is_used_up(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise the waits for scripts would add up within one event loop iteration."""
+    """The event loop waits briefly ("inline") for each script. These waits must not add up."""
     server = cluster.servers[cluster.master]
     client = cluster.connect(cluster.master)
     evaluator: Any = server.replica.evaluator
@@ -261,6 +261,7 @@ def test_a_script_is_exempt_from_the_command_cost_limit_of_version_8() -> None:
         local due = redis.call('zrangebyscore', KEYS[1], '-inf', 1199)
         if redis.call('zremrangebyscore', KEYS[1], '-inf', 1199) == #due then return due end
     """
+    # The version is that of the state machine. A command's cost is its estimated running time.
     client = Cluster(version=8).connect()
     client.ask("ZADD", "z", *(argument for n in range(2000) for argument in (n, f"task{n}")))
 

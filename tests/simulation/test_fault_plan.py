@@ -86,6 +86,7 @@ def test_switching_off_all_switchable_faults_leaves_a_reliable_network() -> None
         and plan.network.detour
         and plan.permanent_failure is PermanentFailure.DEAD
     )
+    # `without` switches off the faults that have no entry in `probabilities`.
     off = plan.without(*SWITCHABLE_FAULTS)
 
     assert (off.network.loss, off.network.duplication, off.network.detour) == (0, 0, 0)

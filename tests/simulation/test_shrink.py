@@ -17,7 +17,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.shrink import Shrinker
 from multipaxos.instruments.simulation.plan import RunPlan
 
-VIOLATION = InvariantViolation(AGREEMENT, 1, "A and B")
+VIOLATION = InvariantViolation(AGREEMENT, link=1, explanation="A and B")
 
 
 def fails_if(
@@ -56,12 +56,14 @@ def test_shrinking_keeps_only_what_the_violation_needs() -> None:
 
     assert smallest.kept_faults == (2, 9)
     assert smallest.kept_requests == (3,)
+    # A `founded` cluster starts already bootstrapped.
     assert (smallest.servers, smallest.clients, smallest.founded) == (3, 1, True)
     assert smallest.seconds < 15
     assert {"loss", "duplication"} & set(smallest.switched_off)
 
 
 def test_a_timing_dependent_violation_is_shrunk() -> None:
+    # A key-value store under 100 requests per second.
     plan = RunPlan(seed=1, state="dictionary", focus="service", seconds=1, rate=100)
 
     def reproduces(candidate: RunPlan) -> bool:

@@ -58,7 +58,7 @@ def result_of(call: ClientCall) -> Result:
 
 
 def current_link_numbers(cluster: SimulatedCluster) -> list[int]:
-    """Return the link that each live server is at."""
+    """Return the number of the link (Paxos instance) that each running server is deciding."""
     return [server.replica.instance for server in cluster.live()]
 
 

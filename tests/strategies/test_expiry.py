@@ -141,7 +141,7 @@ def test_deleting_a_lease_key_drops_its_attached_keys_from_the_index() -> None:
         execute(cluster, "A", command)
     replica = cluster.servers["A"].replica
     assert isinstance(replica, expiry.Expiring)
-    assert replica.expiring_keys == {0: 2}
+    assert replica.expiring_keys == {0: 2}  # The count by database number.
 
     execute(cluster, "A", "DEL anchor")
     cluster.run_for(0.5)
@@ -371,12 +371,14 @@ def test_a_catch_up_that_removes_the_master_adds_no_time() -> None:
     )
     before = Snapshot(value=machine.initial(), charter=config, master=MASTER_B)
     server = ManualReplica(
+        # The other two strategies track the master's lease and drive the Paxos rounds.
         compose(("expiry", "lease", "resolution")),
         machine=machine,
         state=stored_state(snapshot=before),
     )
     server.start()
     server.submit(request(), ("SET", "a", "1"))
+    # `since` is the link of the configuration's last change.
     without_b = replace(config, members=config.members[::2], since=3)
 
     server.replica.now = 5.0

@@ -37,6 +37,7 @@ def with_slow_disks(run: RandomRun) -> RandomRun:
 
 def run_with_read_checks(seed: int, faults: str) -> Counter[str]:
     """Run a simulation, and compare local reads with the newest chosen state after each event."""
+    # "dictionary" is the key-value state machine, and `rate` is in requests per second.
     plan = RunPlan(
         seed=seed, faults=faults, master=True, state="dictionary", founded=True, seconds=4, rate=20
     )
@@ -48,6 +49,7 @@ def run_with_read_checks(seed: int, faults: str) -> Counter[str]:
     def probe_and_step(*arguments: Any) -> bool:
         for server in cluster.live():
             replica = server.replica
+            # The driver performs the replica's I/O. A server that is down has none.
             driver = server.driver
             if driver is None or replica.lease is None or server.gate.is_paused:
                 continue
@@ -128,6 +130,7 @@ def test_a_master_that_ignores_the_keys_in_flight_is_caught(
 
 @pytest.mark.parametrize(
     "in_flight, answered",
+    # MULTIPAXOS RULES is the command for the replicated settings.
     [(("SET", "a", "1"), {"b"}), (("FLUSHALL",), set()), (("MULTIPAXOS", "RULES"), set())],
 )
 def test_reads_wait_for_a_link_that_may_change_their_result(

@@ -47,7 +47,9 @@ REPLICA_CLASS = compose(["replay", "parts", "sync"])
 STATE = Map({f"key-{n:03}": "x" * 100 for n in range(100)})
 SESSIONS = {"client": Session(sequence=7, link=8, result=True)}
 MASTER_A = NewMaster(uid="A", lease_seconds=2.0, bid="bid")
+# Client sessions from before link `forgotten_before` may have been evicted.
 SNAPSHOT = Snapshot(value=STATE, sessions=SESSIONS, forgotten_before=3, master=MASTER_A)
+# `since` is the earliest link that could hold the request.
 LINK = link_of(Update(request_id=RequestID("other", 1), command=("SET", "new", "y"), since=9))
 
 
@@ -87,6 +89,7 @@ def sent_fetch(outbox: Outbox) -> FetchPart:
 
 def first_chunk(sender: ManualReplica) -> SnapshotPart:
     """Return the reply of *sender* to a Sync from C, which is at link 1."""
+    # `votes_from` is the first link on which C may vote.
     return sent_chunk(sender.receive(Sync(votes_from=0), sender="C", instance=1))
 
 
@@ -128,6 +131,7 @@ def test_chunk_0_holds_everything_but_the_entries() -> None:
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=1)
 
     header = Snapshot(value=Map(), sessions=SESSIONS, forgotten_before=3, master=MASTER_A)
+    # `at` is the link at which the snapshot was taken. Sending chunk 0 is called an offer.
     assert sent_chunk(outbox) == SnapshotPart(
         founding=LEGACY_LINK_0, at=9, number=0, is_last=False, snapshot=header
     )
@@ -566,7 +570,7 @@ def test_a_transfer_survives_loss_duplicates_and_the_senders_crash(
 ) -> None:
     monkeypatch.setattr(replay.Replaying, "kept_links_max", 2)
     cluster = cluster_with_lagging_c(seed=seed)
-    cluster.network.weather = ROUGH
+    cluster.network.weather = ROUGH  # Unlike CALM, it loses and duplicates messages.
     cluster.restart("C")
     assert cluster.run_until(
         lambda: any(

@@ -326,6 +326,7 @@ def test_an_idle_cluster_is_silent() -> None:
 
     cluster.run_for(100.0)
 
+    # Sync is the periodic message with which servers compare their positions in the chain.
     assert set(message_counts(cluster, since=2.0)) == {"Sync"}
 
 
@@ -375,6 +376,7 @@ def test_a_takeover_proposes_the_accepted_value() -> None:
     after_promise = server.receive(promise(server, "C"), sender="C")
 
     (event,) = events(outbox, EventKind.TAKEOVER)
+    # "2.B" is proposal number 2 of server B.
     assert event.text == "nothing heard of 2.B for a while"
     assert event.details["accepted_id"] == B2
     proposal_id = ProposalID(3, "A")

@@ -46,6 +46,7 @@ def test_a_client_is_served(port: TlsPort, context: ssl.SSLContext) -> None:
     client = port.connect(context)
 
     assert client.exchange(request("PING")) == b"+PONG\r\n"
+    # Without a key, SET and GET address the store's single unnamed value.
     assert client.exchange(request("SET", "secret")) == b""
     port.service.answer(Chosen(link=1, result=True))
     assert client.exchange() == b"+OK\r\n"
@@ -96,6 +97,7 @@ def test_a_client_without_tls_gets_an_error(port: TlsPort, sent: bytes) -> None:
     connection.makeConnection(transport)
 
     connection.dataReceived(sent)
+    # 0x16 is the first byte of a TLS handshake record.
     connection.dataReceived(b"\x16" + sent)
 
     assert transport.take() == PLAINTEXT_REPLY

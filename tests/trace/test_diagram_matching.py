@@ -21,7 +21,7 @@ def event(kind: str, seconds: float = 0.0, number: int = 2, **fields: Any) -> Tr
             "sender": "A",
             "receiver": "B",
             "chain": "chain-1",
-            "instance": 1,
+            "instance": 1,  # The Paxos instance (log slot).
             "message": {"type": "Prepare", "proposal_id": f"{number}.A"},
             **fields,
         },

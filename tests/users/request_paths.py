@@ -37,6 +37,7 @@ ALLOWED_READ = (b"GET", ALLOWED_KEY)
 
 def send_with_request_id(client: Client, raw_command: RawCommand) -> Any:
     """Send the command with a client id and a sequence number, as the Python client does."""
+    # The server's current link is the earliest that could hold the request.
     link = str(client.cluster.server.instance)
     return client.ask("MULTIPAXOS", "PROPOSE", "c", str(next(SEQUENCE)), link, *raw_command)
 
@@ -63,6 +64,7 @@ def send_as_condition(client: Client, raw_command: RawCommand) -> Any:
     """Send a read as a transaction's condition, which could be used to guess its result."""
     # Add the timestamp or random seed that the server injects on other paths.
     complete = MACHINE.dated(tuple(map(text_of, raw_command)), NOW_MS)
+    # EXPECT compares the hash of a read's result with its first argument.
     return send_with_request_id(
         client, transaction_command((b"EXPECT", b"0", *map(str.encode, complete)), ALLOWED_READ)
     )
@@ -99,10 +101,14 @@ def send_script_via_io_worker(client: Client, raw_command: RawCommand) -> Any:
 
 
 def send_via_proxy_protocol(client: Client, raw_command: RawCommand) -> Any:
-    """Send the command as a proxy would that checks no permissions itself."""
+    """Send the command as our Redis proxy would, but without the proxy's permission checks."""
     database = client.connection.request_input.client_state.database
     command = append_database(tuple(map(text_of, raw_command)), database)
-    return send_as_proxy(client, Submit(1, "c", next(SEQUENCE), 0, command, is_divisible=False))
+    # `is_divisible` would mark a pipeline that the proxy can split up.
+    message = Submit(
+        number=1, client="c", sequence=next(SEQUENCE), since=0, command=command, is_divisible=False
+    )
+    return send_as_proxy(client, message)
 
 
 def wrap_in_multi(*commands: RawCommand) -> tuple[RawCommand, ...]:
@@ -142,6 +148,7 @@ REQUEST_PATHS: dict[str, RequestPath] = {
     ),
 }
 READ_ONLY_PATHS: dict[str, RequestPath] = {
+    # MULTIPAXOS STALE reads the server's local state, without consensus.
     "stale": lambda client, raw_command: client.ask("MULTIPAXOS", "STALE", *raw_command),
     "stale in a transaction": lambda client, raw_command: client.ask_all(
         *wrap_in_multi((b"MULTIPAXOS", b"STALE", *raw_command))

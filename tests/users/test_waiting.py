@@ -21,6 +21,7 @@ USERS = {"ann": make_user(write=("ann/",), read=("shared/",)), "owner": make_use
 CHANNEL_COMMANDS = [
     usage.partition(" [")[0].removesuffix(" channel").removesuffix(" pattern")
     for name, rows in COMMAND_TABLE.items()
+    # An entry's `form` declares the command's syntax.
     for usage in (entry.form.usage for entry in rows.values())
     if ("channel" in usage or name == "PSUBSCRIBE") and "UNSUBSCRIBE" not in name
 ]

@@ -46,7 +46,7 @@ def test_endless_writes_take_bounded_space(simulation: KeeperSimulation) -> None
 
     assert primary.keeper.counts["snapshots"] >= 3
     assert max(sizes) < 2 * LOG_BYTES_MIN + BALLAST_BYTES
-    assert standby.keeper.counts["starts"] == 1
+    assert standby.keeper.counts["starts"] == 1  # Its Valkey was never restarted.
     assert simulation.reload_on_new_host() == keys
 
 
@@ -68,6 +68,7 @@ def test_snapshot_in_the_middle_of_a_log_chunk_repeats_no_write(
 def test_appends_overtake_a_snapshot_upload(simulation: KeeperSimulation) -> None:
     primary = simulation.start_host()
     simulation.write(primary, long="x" * LOG_BYTES_MIN)
+    # Chunks that are uploaded but not committed are `incomplete`; `staged` is where they end.
     while not simulation.log_head.parts.incomplete:
         simulation.run(0.004)
     before = simulation.log_head.parts.staged

@@ -280,6 +280,7 @@ def test_a_server_that_was_removed_ends_all_waits(cluster: Cluster) -> None:
     waiter = connect_blocked_client(cluster, removed, "BLPOP q 0")
     subscriber = cluster.connect(removed, "SUBSCRIBE a")
 
+    # 0 is the expected version of the cluster's configuration.
     cluster.ask(f"MULTIPAXOS MEMBERS REMOVE 0 {removed}")
     cluster.run(10)
 

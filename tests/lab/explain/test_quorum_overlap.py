@@ -78,6 +78,8 @@ def test_a_minority_vote_outside_the_quorum_leaves_the_proposer_free(
 
 
 def test_the_master_needs_no_promise(run_and_explain: Callable[[str], ExplainedRun]) -> None:
+    # Turn off three optimizations, and fire A's election timer. With "brevity", only the proposer
+    # would hear of acceptances.
     _, explanation = run_and_explain(
         "master\nwithout batching brevity group-commit\nfire A election\ndeliver "
         "all\npropose A x\ndeliver all\n"
@@ -94,6 +96,7 @@ def test_facts_missing_from_a_trace_are_unknown(
 ) -> None:
     """B's trace alone does not show which promises A had received."""
     events, _ = run_and_explain("propose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept\n")
+    # The "engine" is what wrote the trace: here a real server, not the simulator.
     header = TraceEvent(
         seconds=0.0, server="B", kind="trace", fields={**events[0].fields, "engine": "server"}
     )

@@ -35,6 +35,7 @@ CLAIMS: Mapping[str, Callable[..., object]] = {
     rf"{SERVER_LIST} (?:came back, knowing nothing|kept quiet, having lost)": lambda card, _: card[
         "blank"
     ],
+    # "asleep" is the tutorial's word for a paused process.
     rf"{SERVER_LIST} (?:fell|is) asleep": lambda card, _: card["status"] == "asleep",
     rf"{SERVER_LIST} may vote from now on": lambda card, _: "voteless" not in card,
 }

@@ -30,6 +30,7 @@ PYTEST_MARKS = [
 
 DAY_SECONDS = 86_400
 BINARY = bytes(range(256))
+# "\0mpx64:" is the prefix with which our servers mark values that they store in base64.
 EDGE_CASE_VALUES = [b"", b"\0mpx64:", BINARY, "é\r\n".encode()]
 LARGE_ELEMENT_COUNT = chunks.FIRST_READ_ELEMENTS + chunks.ELEMENTS_MAX + 1
 """A collection of this size takes three reads."""
