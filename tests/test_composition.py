@@ -1,10 +1,10 @@
 """
 Tests of composing a replica's class from strategies, which are mixins that are selected by name.
 
-The outermost strategy comes first in the method resolution order. Quoted names such as "courtesy"
-are the keys of built-in strategies. ``CUSTOM_MODULE`` has sample user-written strategies, some of
-them deliberately invalid. ``SHORTCUTS`` stands for all strategies that are only optimizations.
-``NOT_EXPLORED`` lists those that the model checker leaves out.
+The outermost strategy comes first in the method resolution order. ``CUSTOM_MODULE`` has sample
+user-written strategies, some of them deliberately invalid. ``SHORTCUTS`` stands for all strategies
+that are only optimizations; they are in the package ``speed``. ``NOT_EXPLORED`` lists those that
+the model checker leaves out.
 """
 
 import pytest
@@ -43,6 +43,7 @@ def test_a_server_without_mastership_lacks_only_the_master_strategies() -> None:
     assert "lease" in names
 
 
+# "courtesy" is a compatibility fallback for peers that need every acceptance in full.
 @pytest.mark.parametrize("name", sorted(set(DEFAULT_STRATEGIES) - {*INDISPENSABLE, "courtesy"}))
 def test_most_strategies_can_be_left_out(name: str) -> None:
     names = strategy_names(master=True, without=(name,))
@@ -73,7 +74,15 @@ def test_a_strategy_needed_for_safety_cannot_be_left_out(name: str) -> None:
     assert set(others.split(", ")) == set(DEFAULT_STRATEGIES) - {"rejoin", "lease"}
 
 
-TEXTBOOK_STRATEGIES = ("expiry", "strangers", "rejoin", "forwarding", "lease", "sync", "resolution")
+TEXTBOOK_STRATEGIES = (
+    "expiry",  # Removes expired keys.
+    "strangers",  # Discovers newly added members.
+    "rejoin",  # Bootstraps or joins a chain.
+    "forwarding",  # Sends writes to the leader.
+    "lease",  # Respects the master's lease.
+    "sync",  # Catches up lagging servers.
+    "resolution",  # Runs Paxos rounds.
+)
 
 
 def test_a_server_without_optimizations_has_only_the_textbook_strategies() -> None:
@@ -96,10 +105,23 @@ def test_a_server_without_optimizations_has_only_the_textbook_strategies() -> No
 
 def test_the_opt_in_and_not_model_checked_strategies_are_pinned() -> None:
     """A change here alters the users' default servers, or what the model checker covers."""
-    assert set(OPT_IN) == {"fixed-order", "flexible-quorums", "thrifty"}
+    assert set(OPT_IN) == {
+        "fixed-order",  # The first live member proposes.
+        "flexible-quorums",
+        "thrifty",  # Sends an Accept only to a quorum.
+    }
     assert set(NOT_EXPLORED) == {
-        *("recovery", "upgrade", "expiry", "comparison", "strangers", "replay", "parts"),
-        *("express", "courtesy", "heartbeats", "pipelining"),
+        "recovery",  # Forces a new cluster after quorum loss.
+        "upgrade",
+        "expiry",
+        "comparison",  # Compares the servers' state digests.
+        "strangers",
+        "replay",  # Resends recent links.
+        "parts",  # Sends snapshots in chunks.
+        "express",  # The fast path under a stable master.
+        "courtesy",
+        "heartbeats",
+        "pipelining",
     }
 
 
@@ -175,6 +197,7 @@ def test_an_added_strategy_brings_its_dependencies(monkeypatch: pytest.MonkeyPat
 
 
 def test_a_custom_strategy_is_outermost_by_default() -> None:
+    """Only ``Within`` declares a position: directly after ("inside") "resolution"."""
     extra = (f"{CUSTOM_MODULE}:Within", f"{CUSTOM_MODULE}:Unhurried", f"{CUSTOM_MODULE}:Favourite")
 
     names = strategy_names(master=False, extra=extra)

@@ -164,7 +164,7 @@ class RandomEditor:
 
 
 def check_program(store: Value, record_type: Any, seed: int, write_mode: str) -> bool:
-    """Run one program, and check its result; return whether it has written."""
+    """Run one random sequence of edits, and check its result; return whether it was written."""
     rng = Random(seed)
     owners = count()
     stored = {key: random_value(rng, owners, 2) for key in KEYS}
@@ -186,6 +186,7 @@ def check_program(store: Value, record_type: Any, seed: int, write_mode: str) ->
         return editor.values
 
     write = dicts[""].update
+    # The edits happen inside a transaction, without one, or before it, to produce its argument.
     write_modes = {
         "inside": store.atomic(lambda: write(change())),
         "outside": lambda: write(change()),

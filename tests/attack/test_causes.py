@@ -32,6 +32,7 @@ def test_a_likely_cause_is_reported_only_if_the_run_shows_it(tmp_path: Path, nam
     mistake = MISTAKES[name]
     command = write_solution(tmp_path, mistake.solution, mistake)
 
+    # The tester makes a series of runs; replay only the run that exposes this bug.
     run = run_attack(command, mistake.milestone, only_run=mistake.failing_run).last_run
     cause = likely_cause(run)
 

@@ -30,7 +30,7 @@ def load_result(
     *slices: Histogram,
     writes: int = 0,
     reads: int = 0,
-    unknown: int = 0,
+    unknown: int = 0,  # Requests whose connection broke.
     errors: Mapping[str, int] | None = None,
     gap_seconds: float = 0.0,
 ) -> LoadResult:
@@ -64,12 +64,19 @@ def measurement(
 
 
 def observation(*, servers: int = 3, killed: tuple[str, float] | None = None) -> ServerObservation:
-    """Return the servers' resource usage over 0.2 s. The master, A, uses the most CPU."""
+    """
+    Return the servers' resource usage over 0.2 s. The master, A, uses the most CPU.
+
+    *killed* says which server was killed during the run, and when.
+    """
     names = "ABCDEFG"[:servers]
     return ServerObservation(
         servers=servers,
-        before={name: ProcessUsage(1.0, 1_000_000) for name in names},
-        after={name: ProcessUsage(1.1 if name == "A" else 1.05, 2_000_000) for name in names},
+        before={name: ProcessUsage(cpu_seconds=1.0, memory_bytes=1_000_000) for name in names},
+        after={
+            name: ProcessUsage(cpu_seconds=1.1 if name == "A" else 1.05, memory_bytes=2_000_000)
+            for name in names
+        },
         seconds=0.2,
         master="A",
         killed=killed,

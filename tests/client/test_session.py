@@ -2,7 +2,7 @@
 Tests ``ClientSession``, the core of the client: retries, failover, request ids and outcomes.
 
 The servers are fakes, and the virtual clock starts at 100. An outcome is ``Chosen`` (committed),
-``Refused`` (certainly not applied) or ``Unknown``.
+``Refused`` (certainly not applied) or ``Unknown``. GET and SET without a key access one register.
 
 A proposal is recorded as ``[client id, sequence number, link, *command]``. The link is the earliest
 that can contain the request; the client learns it from ``HELLO`` and from replies. Servers
@@ -134,7 +134,7 @@ def test_sessions_share_the_newest_known_link() -> None:
     servers = Servers(ALL_ENDPOINTS)
     first, second = (make_session(harness.backend, servers=servers) for _ in range(2))
     run_blocking(first.execute(("SET", "x"), deadline=200))
-    harness.cluster.servers[A].partitioned_at_link = 1
+    harness.cluster.servers[A].partitioned_at_link = 1  # A sees no link from this one on.
 
     run_blocking(second.execute(("SET", "y"), deadline=200))
 

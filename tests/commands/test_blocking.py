@@ -2,8 +2,8 @@
 Tests the state machine's side of blocking pops and PUBLISH. ``tests/waiting`` tests the servers'.
 
 The key-value state machine (``Dictionary``) never blocks: it describes what a pop waits for, and
-how to push a popped element back. ``pack`` combines commands into one pipelined request. Client
-sessions remember results, so that a retry gets the same reply.
+how to push a popped element back. Its behavior is versioned, for rolling upgrades. Client sessions
+remember results, so that a retry gets the same reply.
 """
 
 import pytest
@@ -18,7 +18,7 @@ from multipaxos.machines.pipelines import pack, pack_transaction
 from multipaxos.machines.requests import POPPED_RESULT_BYTES_MAX, must_remember_in_full
 from multipaxos.machines.state_machine import Command, Failure, State
 
-MACHINE = PipelinedMachine(Dictionary())
+MACHINE = PipelinedMachine(Dictionary())  # Also applies several commands packed into one request.
 PUBLISH = ("PUBLISH", "news", "x")
 READ_ALL_KEYS = pack(
     [
@@ -88,8 +88,9 @@ def test_an_invalid_timeout_or_channel_is_refused(command: Command, error: str) 
         (PUBLISH, 6, 1),
         (PUBLISH, 5, 0),
         (pack([PUBLISH, ("PUBLISH", "+slave", "x"), PUBLISH], reads=False), 6, 2),
-        (pack_transaction({"k": None}, [PUBLISH]), 6, 1),
-        (pack_transaction({"k": "other"}, [PUBLISH]), 6, 0),
+        # *watched* has the value that each key must have; None means that the key must not exist.
+        (pack_transaction(watched={"k": None}, commands=[PUBLISH]), 6, 1),
+        (pack_transaction(watched={"k": "other"}, commands=[PUBLISH]), 6, 0),
         (("DEL", "PUBLISH", "x"), 6, 0),
     ],
 )
@@ -97,9 +98,10 @@ def test_only_applied_publish_commands_yield_messages(
     request_: Command, version: int, messages: int
 ) -> None:
     machine = MACHINE.of_version(version)
+    before = measure_state(machine.initial())
 
     after, _, applied, _ = apply_within_quota(
-        0, machine, measure_state(machine.initial()), request_, time=0
+        quota_mib=0, machine=machine, before=before, command=request_, time=0
     )
 
     assert [*publish_commands(machine, applied)] == [("PUBLISH", "news", "x")] * messages

@@ -1,8 +1,9 @@
 """
 FLUSHDB and FLUSHALL delete an application's keys, but preserve a stored Valkey.
 
-The cluster can store a Valkey server's replication log and snapshot, under ``valkey/NAME/``.
-``Dictionary``, the state machine, has preserved these keys since version 10.
+The cluster can store a Valkey server's replication log and snapshot, under ``valkey/NAME/``. The
+key ``head`` there holds their metadata. ``Dictionary``, the state machine, has preserved these keys
+since version 10.
 """
 
 from random import Random
@@ -86,7 +87,7 @@ def test_flush_cost_does_not_grow_with_the_valkey_log() -> None:
     keyspace.clear()
 
     assert keyspace.finish() == state
-    assert keyspace.total_cost < 10_000
+    assert keyspace.total_cost < 10_000  # Estimated processor time.
     assert flush_changes(machine, [("FLUSHDB",)], measure_state(state)).qualified_keys == ()
 
 
@@ -105,6 +106,8 @@ def test_incremental_key_index_equals_a_rebuilt_one_after_any_write() -> None:
         ]
         request = pack(rng.sample(commands, 2), reads=False)
 
-        sized_state = apply_within_quota(0, machine, sized_state, request, time)[0]
+        sized_state, *_ = apply_within_quota(
+            quota_mib=0, machine=machine, before=sized_state, command=request, time=time
+        )
 
         assert sized_state == measure_state(sized_state.state), request

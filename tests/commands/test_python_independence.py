@@ -6,9 +6,8 @@ treated like an unassigned one. The directory ``old_links`` has checksums that e
 reproduce.
 
 ``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
-version must never change its behavior. ``Register`` is the variant that also has a value without a
-key. A ``Charter`` holds the cluster's members and replicated settings (``Rules``). An ``ATTACHED``
-entry carries a lease key or a version stamp.
+version must never change its behavior. ``Register`` is the variant that also stores one value that
+GET and SET access without a key. A ``Charter`` has members and replicated settings (``Rules``).
 """
 
 import decimal
@@ -37,7 +36,7 @@ LETTER, DIGIT, UNASSIGNED = "\xe9", "\u0663", "\U000e0080"
 def test_the_quota_reserve_treats_only_ascii_as_letters(
     version: int, is_treated_equally: bool
 ) -> None:
-    """Task results may use reserved quota, and taskiq's are recognized by the word ``is_err``."""
+    """A full store still takes job results. Those of the taskiq queue contain the word "is_err"."""
     store = FullStore(version)
     store.fill(MIB)
 
@@ -51,7 +50,10 @@ def test_the_quota_reserve_treats_only_ascii_as_letters(
 @pytest.mark.parametrize("version, is_acquired", [(Dictionary.version, False), (7, True)])
 def test_the_record_of_a_free_lock_has_only_ascii_digits(version: int, is_acquired: bool) -> None:
     """Any other value means that the lock is held."""
-    lock = "LOCK", "a", "line", "line/x:1", "mine", "9000"
+    queue_key = "line"
+    waiter_key = "line/x:1"
+    lease_ms = "9000"
+    lock = "LOCK", "a", queue_key, waiter_key, "mine", lease_ms
 
     result = Dictionary().of_version(version).apply(Map(a=legacy_lock_value(DIGIT)), lock)[1]
 
@@ -62,6 +64,7 @@ def test_the_record_of_a_free_lock_has_only_ascii_digits(version: int, is_acquir
     "state, digested",
     [
         (LETTER, r"'\xe9'"),
+        # ATTACHED marks a value that expires with a lease key, as in etcd, or that has a version.
         (Map(a=("1", ATTACHED, LETTER)), f"a\x00111({ATTACHED}, '\\xe9')"),
         (Map(a=("1", ATTACHED, (LETTER,))), f"a\x00111({ATTACHED}, ('\\xe9',))"),
     ],
@@ -80,9 +83,9 @@ def test_a_membership_error_escapes_non_ascii_characters() -> None:
     """The error is stored in the client's session, which is replicated state."""
     charter = Charter(members=(), rules=Rules(sessions_max=1), since=0)
 
-    _, result = apply_charter_command(
-        charter, 1, (MULTIPAXOS, "MEMBERS", "ADD", "0", "D", LETTER, "a:1")
-    )
+    add_member = (MULTIPAXOS, "MEMBERS", "ADD", "0", "D", LETTER, "a:1")
+
+    _, result = apply_charter_command(charter, link_number=1, command=add_member)
 
     assert result == Failure(r"ERR '\xe9' is no address")
 

@@ -1,9 +1,9 @@
 """
 Consecutive writes to one key are applied as a batch, with the same results as one by one.
 
-``Dictionary`` is the state machine that executes Redis commands. Its method ``bounded`` adds a
-limit on value sizes to a command. Pages are the nodes of the tree that stores a collection. Cost is
-a deterministic estimate of processor time.
+``Dictionary`` is the state machine that executes Redis commands, on a ``Keyspace``: a working copy
+of its state. Pages are the nodes of the tree that stores a collection. Cost is a deterministic
+estimate of processor time.
 """
 
 from random import Random
@@ -87,7 +87,8 @@ def test_a_long_transaction_on_one_key_stores_each_page_once(
 
     monkeypatch.setattr(Keyspace, "put_page", record_page)
 
-    PipelinedMachine(MACHINE).apply(Map(), pack_conditional([], commands))
+    transaction = pack_conditional(conditions=[], commands=commands)
+    PipelinedMachine(MACHINE).apply(Map(), transaction)
 
     assert len(stored) < 20
 
@@ -118,7 +119,8 @@ def test_a_batch_of_writes_to_a_string_copies_it_once(line: str, count: int) -> 
 
 def test_commands_with_different_limits_on_values_run_one_by_one() -> None:
     """The commands may come from servers with different settings."""
-    commands = [MACHINE.bounded(("SETBIT", "B", "900", "1"), limit) for limit in (50, 500)]
+    setbit = ("SETBIT", "B", "900", "1")
+    commands = [MACHINE.bounded(setbit, value_bytes_max) for value_bytes_max in (50, 500)]
 
     _, (refused, *done) = MACHINE.apply_all(Map(), [*commands, *commands[1:] * 8])
 

@@ -3,9 +3,8 @@ A simulated cluster for the regression tests of the original's defects.
 
 "The original" is the example program of "Understanding Paxos", on which this project is based.
 Strategies are the mixins from which ``compose`` builds a replica class. ``replay`` catches a peer
-up link by link, and ``brevity`` sends acceptances only to the proposer. ``trusting()`` lists the
-servers that consider their own master lease valid. ``hurry`` fires a timer early, and a bid is an
-attempt to become master.
+up link by link, and ``brevity`` sends acceptances only to the proposer. The cluster replicates a
+single value, so GET and SET take no key.
 """
 
 from dataclasses import replace
@@ -195,6 +194,7 @@ class RecordingCluster(SimulatedCluster):
 
     def preset_master(self, uid: PeerID) -> None:
         """Let the chain begin with the election of *uid* at link 1; nobody holds a lease yet."""
+        # *bid* identifies one attempt to become master.
         election = NewMaster(uid=uid, lease_seconds=self.settings.lease_seconds, bid="the-first")
         for server in self.servers.values():
             state = server.disk.state
@@ -208,9 +208,10 @@ class RecordingCluster(SimulatedCluster):
 
     def acquire_lease(self, uid: PeerID) -> int:
         """Let the preset master *uid* win a lease, and return the number of the next link."""
-        self.hurry(uid, Timer.ELECTION)
+        self.hurry(uid, Timer.ELECTION)  # Fire the timer early.
         self.deliver_for(0.2, *self.uids)
-        assert self.trusting() == [uid]
+        lease_holders = self.trusting()
+        assert lease_holders == [uid]
         links = {self.link_in_progress(peer) for peer in self.uids}
         assert len(links) == 1, links
         return links.pop()

@@ -22,7 +22,7 @@ from multipaxos.runtime.storage import JsonStorage, SqliteStorage
 
 def test_a_wiped_server_does_not_help_to_choose_a_second_value() -> None:
     """In the original, a wiped server forgot its vote for x, and helped to choose y as well."""
-    cluster = RecordingCluster(manual=True)
+    cluster = RecordingCluster(manual=True)  # Messages wait until the test delivers them.
     cluster.start()
     cluster.submit_write("A", "x")
     cluster.deliver("A->C", Prepare)
@@ -70,7 +70,7 @@ def test_a_wiped_server_votes_on_no_link_that_it_may_have_voted_on() -> None:
     state = cluster.servers["C"].disk.state
     assert state is not None
     assert state.votes_from == open_link + 1
-    assert state.instance == open_link + 2
+    assert state.instance == open_link + 2  # The first undecided link.
     cluster.crash("A")
     call = cluster.write("B", "with C's vote")
     assert chosen_link(call) == open_link + 2

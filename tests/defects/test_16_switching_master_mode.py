@@ -20,6 +20,7 @@ def test_a_value_in_flight_survives_switching_master_mode(
     before: tuple[str, ...], after: tuple[str, ...]
 ) -> None:
     """Each link carries its type, so both modes can read it. The mode only decides who proposes."""
+    # With *manual*, messages wait until the test delivers them.
     cluster = RecordingCluster(manual=True, replica_class=compose(before))
     cluster.preset_master("A")
     cluster.start()

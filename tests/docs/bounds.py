@@ -2,7 +2,8 @@
 The text of the manual's page on limits, with placeholders for the constants in the code.
 
 ``generated.py`` fills in the values. ``test_generated.py`` checks that each ``*_MAX`` constant is
-either mentioned here or listed as internal. The lab is the browser tool for studying Paxos runs.
+either mentioned here or listed as internal. The lab is the browser UI for studying Paxos runs, and
+the proxy forwards Redis clients' commands to the servers.
 """
 
 import importlib

@@ -99,11 +99,12 @@ def check_backup(block: Block, _directory: Path) -> None:
 
 
 def check_trace(block: Block, _directory: Path) -> None:
+    """Check that the block is a valid protocol event log."""
     assert list(trace.check_trace(map(trace.parse_line, block.text.splitlines())))
 
 
 def check_prometheus(block: Block, _directory: Path) -> None:
-    """Check that the alerting rules exist, and that they match the servers' job name."""
+    """Check that the alerting rules exist, and match the servers' job but not our Redis proxy's."""
     settings = yaml.safe_load(block.text)
     alarms = ROOT / "packaging/monitoring" / settings["rule_files"][0]
     servers, proxies = (job["job_name"] for job in settings["scrape_configs"])
@@ -114,13 +115,14 @@ def check_prometheus(block: Block, _directory: Path) -> None:
 
 
 def check_patroni(block: Block, _directory: Path) -> None:
-    """Read our section; tests/patroni gives the whole file to Patroni's validator."""
+    """Read our section of the configuration of Patroni, the PostgreSQL failover manager."""
+    # tests/patroni gives the whole file to Patroni's validator.
     settings = yaml.safe_load(block.text)
     assert read_section({**settings["multipaxos"], "name": settings["name"]}).directory
 
 
 def check_compose(block: Block, _directory: Path) -> None:
-    """Check that each voter has a service, with its host name and a volume for its directory."""
+    """Check that each voter has a Docker Compose service, with its host name and a volume."""
     services = yaml.safe_load(block.text)["services"]
     variables = services["app-0"]["environment"]
     for voter in variables[ENVIRONMENT_VARIABLES["peers"]].split(", "):
@@ -188,7 +190,7 @@ def check_layers(block: Block, _directory: Path) -> None:
 
 
 def check_scenario(block: Block, _directory: Path) -> None:
-    """Check that the block appears verbatim in a golden scenario file."""
+    """Check that the block appears verbatim in a simulator script or its expected output."""
     scenarios = (ROOT / "src/multipaxos/instruments/scenarios").glob("*.txt")
     assert any(block.text in path.read_text(encoding="utf-8") for path in scenarios)
 
@@ -239,10 +241,10 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "python": check_python,
     "text output": check_python,
     "python file": check_live_python,
-    "python join": check_live_python,  # tests/live/test_join.py runs it.
+    "python join": check_live_python,  # Calls multipaxos.join; tests/live/test_join.py runs it.
     "python live": check_live_python,
     "text output live": check_python,
-    "python embedded": check_live_python,
+    "python embedded": check_live_python,  # Starts servers in its own process.
     "text output embedded": check_python,
     "ini": check_unit,
     "ini service": check_service,
@@ -270,7 +272,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "text scenario": check_scenario,
     "console": check_serverless_console,
     "console live": check_live_console,
-    "console course": check_serverless_console,  # tests/attack runs it.
+    "console course": check_serverless_console,  # From our Paxos course; tests/attack runs it.
     "console hall": checked_by_another_test,  # tests/live/test_objects.py runs it.
     "console join": checked_by_another_test,  # tests/live/test_join_guide.py runs it.
     "console compose": check_procedure,

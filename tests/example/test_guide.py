@@ -3,7 +3,7 @@ Tests of the example's README, and of ``multipaxos example``, which writes or ch
 
 The example is the small multi-Paxos server in example/, written for learners. With ``--check``, the
 command simulates a learner's modified copy under random faults. tests/live runs the README's shell
-sessions.
+sessions. The subfolder store/ is a second tutorial, on a key-value store, with its own README.
 """
 
 import ast
@@ -83,13 +83,16 @@ def test_the_mixins_print_21(capsys: pytest.CaptureFixture[str]) -> None:
     [("take_turns.py", "TakeTurns"), ("greeting.py", "Greeting"), ("answering.py", "Answering")],
 )
 def test_a_solution_survives_random_runs(file_name: str, mixin: str) -> None:
-    runs = generate_runs(load_with_mixin(solution(file_name), mixin), range(500, 508))
+    """Each mixin solves one of the README's exercises."""
+    seeds = range(500, 508)
+    runs = generate_runs(load_with_mixin(solution(file_name), mixin), seeds)
 
     assert [run.error for run in runs if run.error] == []
 
 
 def test_the_first_mixin_precedes_the_master_strategy_in_the_mro() -> None:
-    """MasterStrategy does not always call super(), so a later mixin would miss calls."""
+    """The mixin MasterStrategy does not always call super(), so a later mixin would miss calls."""
+    # SyncStrategy is the example's mixin for catching up.
     example = load_example(
         Edit("class Server(", "class Mine(SyncStrategy): pass\nclass Server(Mine, "),
     )

@@ -64,6 +64,7 @@ class StaterightPaxos(Model[System, Envelope]):
         self.servers = servers
         self.majority = servers // 2 + 1
         self.clients = clients
+        # Properties that must hold in at least one reachable state.
         self.sometimes = {"value chosen": _is_value_chosen}
         self.verdicts: dict[tuple[ClientHistory, ...], bool] = {}
 
@@ -98,7 +99,8 @@ class StaterightPaxos(Model[System, Envelope]):
             self.verdicts[state.history] = _is_linearizable(state.history)
         if self.verdicts[state.history]:
             return None
-        return InvariantViolation("I11 Linearizable", None, f"no order explains {state.history}")
+        invariant_name = "I11 Linearizable"  # Our invariants are numbered.
+        return InvariantViolation(invariant_name, None, f"no order explains {state.history}")
 
     def _deliver(self, state: System, envelope: Envelope) -> System | None:
         source, target, message = envelope

@@ -1,10 +1,8 @@
 """
 Model checking of a master that delays a write, in order to batch it with the next write.
 
-PatientBids is a test state machine whose BID commands all allow this delay. Strategies are the
-mixins that make up a server; NOT_EXPLORED lists those that the model checker omits by default. The
-bounds limit a run: *firings* counts timeouts, and *elected* starts it with a master. A result's
-*missing* lists the expected situations that no run reached.
+PatientBids is a test state machine, an auction, whose commands all allow this delay. Strategies are
+the mixins that make up a server; NOT_EXPLORED lists those that the model checker omits by default.
 """
 
 from multipaxos.composition import NOT_EXPLORED, compose, strategy_names
@@ -16,9 +14,16 @@ from multipaxos.instruments.exploration.engine import explore
 def test_delaying_a_write_for_batching_is_safe_in_every_order_of_events() -> None:
     strategies = strategy_names(master=True, without=NOT_EXPLORED)
     machine_name = "tests.simulation.machines:PatientBids"
-    bounds = ChainBounds(state=machine_name, master=True, elected=1, writes=1, firings=1)
+    bounds = ChainBounds(
+        state=machine_name,
+        master=True,
+        elected=1,  # A master is already elected at the start.
+        writes=1,
+        firings=1,  # The number of timeouts in a run.
+    )
 
     result = explore(ChainModel(bounds, compose(strategies)))
 
-    assert (result.complete, result.violation, result.missing) == (True, None, ())
+    unreached_coverage_goals = result.missing
+    assert (result.complete, result.violation, unreached_coverage_goals) == (True, None, ())
     assert (result.states, result.transitions, result.depth) == (77_248, 337_156, 20)

@@ -8,7 +8,7 @@ and StepsAllowed demands that a run refines spec/rules.py.
 
 In a trace, a line of the kind "trace" is the header of a process run, with metadata in "about". A
 proposal id such as "2.A" is a number and its proposer. "0." means no proposal. To resolve a link is
-to learn its value, and the link Nothing is a no-op.
+to learn its value, "instance" is a link's number, and the link Nothing is a no-op.
 """
 
 import copy
@@ -83,10 +83,10 @@ def sent_message_matcher(name: str, **fields: Any) -> Any:
 @pytest.fixture(scope="module")
 def flexible() -> list[TraceEvent]:
     """Return the trace of a cluster in which three promise, and one acceptance decides."""
-    replica_class = compose(strategy_names(master=False))
+    replica_class = compose(strategy_names(master=False))  # Built from the default mixins.
     cluster = SimulatedCluster(
         replica_class=with_quorums(replica_class, promise_size=3, accept_size=1),
-        founded=True,
+        founded=True,  # Skip the bootstrap.
         seed=3,
     )
     cluster.start()
@@ -380,7 +380,7 @@ def test_a_stale_read_violates_linearizability_even_if_a_trace_is_missing(
     assert "is stale" in explanation
 
 
-# ---------------------------------------------------------------------------------- a dictionary
+# ---------------------------------------------------------- Dictionary, the key-value state machine
 
 
 class Ledger(Dictionary):
@@ -532,7 +532,7 @@ def trim_start(files: TracesByServer, *, fraction: float) -> TracesByServer:
     for lines in trimmed.values():
         lines[0]["time"] = begin
         lines.insert(1, {"time": begin, "server": lines[0]["server"], "kind": "started"})
-        lines[1]["memory"] = True
+        lines[1]["memory"] = True  # The server found a saved state.
     return trimmed
 
 
@@ -747,7 +747,7 @@ def test_a_trace_with_an_invalid_last_line_is_refused(tmp_path: Path) -> None:
     assert f"cut.ndjson:{len(lines)}: this cannot have happened: '?' is no" in output
 
 
-@pytest.mark.usefixtures("search_gives_up")
+@pytest.mark.usefixtures("search_gives_up")  # The search for a linearization.
 def test_a_search_that_gives_up_is_undecided(tmp_path: Path, files: TracesByServer) -> None:
     paths = write_traces(tmp_path, files)
 

@@ -3,7 +3,7 @@ How a replica finds its own entry in the peer list, and when its server may star
 
 Each replica of an application calls ``join`` with the same peer list. The listed replicas (voters)
 run a server; the others are only clients. The argument *me* names the replica's own entry
-explicitly.
+explicitly. A ``Supervisor`` keeps a voter's server running.
 """
 
 import socket
@@ -32,7 +32,9 @@ class FakeHost:
 
     def find_local_entry(self, peers: str, me: str | None = None) -> Entry | ClientOnly:
         """Return the entry that a replica on this host identifies as its own."""
-        return find_local_entry(read_settings(peers, me, SECRET, self.directory))
+        return find_local_entry(
+            read_settings(peers, me=me, secret=SECRET, directory=self.directory)
+        )
 
     def set_directory_owner(self, entry: str) -> None:
         """Let the directory belong to *entry*."""
@@ -94,7 +96,7 @@ def test_a_respelled_name_or_a_shared_volume_is_refused(host: FakeHost) -> None:
 
 
 def test_a_directory_with_the_state_of_an_embedded_server_is_refused(host: FakeHost) -> None:
-    """A program that has switched to ``join`` would otherwise start with an empty state."""
+    """A program that ran an in-process server before using ``join`` must not start empty."""
     for name in ("A.state", "A.lock"):
         (host.directory / name).touch()
 
@@ -163,15 +165,16 @@ def test_a_voter_refuses_a_directory_with_quotes_or_a_variable(host, monkeypatch
     with pytest.raises(BadArgumentError, match="quotes or an unexpanded variable"):
         join("localhost", secret=SECRET)
     with pytest.raises(ConfigError, match="quotes or an unexpanded variable"):
-        Supervisor(read_settings("app-0", None, SECRET))._identify_replica()  # noqa: SLF001
+        Supervisor(read_settings("app-0", me=None, secret=SECRET))._identify_replica()  # noqa: SLF001
 
-    assert Supervisor(read_settings("app-0", "client", SECRET))._identify_replica() is None  # noqa: SLF001
+    client_settings = read_settings("app-0", me="client", secret=SECRET)
+    assert Supervisor(client_settings)._identify_replica() is None  # noqa: SLF001
     assert not [*host.directory.iterdir()]
 
 
 def test_a_voter_with_data_in_an_unexpanded_directory_only_warns(host, monkeypatch, caplog):
     monkeypatch.chdir(host.directory)
-    settings = read_settings("app-0", "app-0", f'"${SECRET}"', '"data"')
+    settings = read_settings("app-0", me="app-0", secret=f'"${SECRET}"', directory='"data"')
     settings.directory.mkdir()
     (settings.directory / "app-0.state").touch()
 

@@ -8,6 +8,7 @@ from multipaxos.instruments.lab.regression_export import generate_scenario_file
 from multipaxos.instruments.lab.script import ScriptError
 from multipaxos.instruments.simulation.scenario import read_scenario
 
+# "bug own-value" makes proposers ignore accepted values, and "show" prints each server's state.
 SCRIPT = """\
 # Two servers want to propose.
 bug own-value

@@ -78,7 +78,7 @@ def test_garbage_datagrams_are_counted_and_change_nothing(cluster: LiveCluster) 
     cluster.wait_for_status("A", lambda status: status["refused_datagrams"] == expected)
 
     after = cluster.status("A")
-    assert after["link"] == before["link"]
+    assert after["link"] == before["link"]  # The chain has not advanced.
     cluster.wait_for_status("A", lambda _: count_logged_drops(cluster) >= len(GARBAGE))
     cluster.propose("A", "after the garbage")
     assert {cluster.get(uid) for uid in UIDS} == {"after the garbage"}

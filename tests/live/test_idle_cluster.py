@@ -20,7 +20,7 @@ RENEWALS = 4
 def test_an_idle_cluster_renews_its_lease_without_disk_writes(tmp_path: Path) -> None:
     """On a busy machine the lease may expire, which causes a write. The count then restarts."""
     with running_cluster(tmp_path, master=True, options=["--quiet"]) as cluster:
-        cluster.propose("A", "x")
+        cluster.propose("A", "x")  # Write the replicated value through server A.
         samples: list[tuple[object, float]] = []
 
         def has_renewed_without_writes() -> bool:

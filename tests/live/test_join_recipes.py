@@ -2,8 +2,8 @@
 Recipes (coordination primitives) on a store from ``join``, and test isolation under pytest.
 
 A ``Configuration`` is a local, self-updating copy of the keys under a prefix. A ``Schedule`` runs a
-periodic job in one process at a time. A ``Party`` tracks group membership. The supervisor is the
-thread that keeps the local server running.
+periodic job in one process at a time, and passes it the due time and a fencing token. A ``Party``
+tracks group membership. The supervisor is the thread that keeps the local server running.
 
 ``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
 voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
@@ -50,6 +50,7 @@ def test_all_is_empty(turn, monkeypatch):
 
 
 def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine):
+    """With ``multipaxos_isolate``, our pytest plugin redirects ``join`` to a temporary cluster."""
     peers = single_peer_list(machine)
     machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers).wait_for("count: 1")
     app = f"store = join({peers!r}, timeout_seconds=100); flags = Configuration(store, 'flags/')"
@@ -76,7 +77,7 @@ def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine):
 def test_a_first_configuration_read_during_an_outage_uses_preloaded_values(
     machine, patch_statement
 ):
-    """Preloading must import nothing, because an import during a fork could hang the child."""
+    """The background fetch must import nothing: an import during a fork could hang the child."""
     program = f"""
 store = join(timeout_seconds=100)
 modules = set(sys.modules)
@@ -150,6 +151,7 @@ signal.pause()
 
 
 def test_a_coroutine_is_cancelled_when_its_lock_is_lost(machine):
+    """The key ``job#running`` is the lock. The job finishes at its second attempt."""
     program = """
 store = join_async(timeout_seconds=100)
 schedule, other = (AsyncSchedule(store, key="job", every_seconds=0.1) for _ in range(2))

@@ -3,8 +3,8 @@
 
 The wrapper is the ``multipaxos lock`` process. Its child, the watchdog, starts the command and
 kills it if the lock may be lost. The command gets a fencing token in MULTIPAXOS_TOKEN. With
-``--period``, it runs at most once per period across all hosts. Tests marked ``unforked`` start a
-fresh interpreter.
+``--period``, it runs at most once per period across all hosts. If the lock is busy, the exit code
+is 3, or that of ``--busy-code``. Tests marked ``unforked`` start a fresh interpreter.
 """
 
 import json
@@ -52,7 +52,7 @@ def config_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def store(config_path: Path) -> Iterator[BlockingReplicatedValue]:
-    """Run a cluster of one server inside this process."""
+    """Run a cluster of one server inside this process, and yield its key-value interface."""
     options: dict[str, Any] = {"master": True, "timeout_seconds": WAIT_SECONDS_MAX}
     with BlockingReplicatedValue(
         "A", config_path, directory=config_path.parent, **options
@@ -455,6 +455,7 @@ def test_help_works_with_an_incomplete_command_line(command_line: str) -> None:
 
 
 def test_no_period_runs_twice_under_faults(tmp_path: Path) -> None:
+    # The tool runs periodic jobs under injected faults, and reports the anomalies.
     script = Path(__file__).parents[2] / "tools" / "periods.py"
     command = [sys.executable, str(script), "--seconds=4", "--gap=1", f"--keep={tmp_path}/jobs"]
 

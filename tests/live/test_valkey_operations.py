@@ -2,7 +2,8 @@
 A replicated Valkey in a cluster with TLS and users: backups, permissions and the storage format.
 
 ``multipaxos valkey`` runs a keeper: a process that supervises a Valkey, proxies its clients, and
-stores its replication stream in the cluster. One keeper is the primary, and standbys can take over.
+stores its replication stream in the cluster. One keeper is the primary for a term, as in Raft, and
+standbys can take over.
 """
 
 import re
@@ -41,7 +42,7 @@ FORMAT_1_KEYS = {
 """
 A snapshot with a=1, a write that it covers, c=3 in two log chunks, and an uncommitted chunk.
 
-In the head record, ``pieces`` are log chunks and ``parts`` are snapshot chunks.
+The key ``head`` holds the metadata; its ``pieces`` are log chunks, and ``parts`` snapshot chunks.
 """
 
 
@@ -53,6 +54,7 @@ class Deployment:
         server_config = loopback_servers("A")["A"]
         metrics = loopback_servers("A")["A"].client.port
         ports = f"--peer-port {server_config.peer.port} --client-port {server_config.client.port}"
+        # This writes the files of the cluster "main", for the server A and the Valkey host V.
         self.run_cli(
             f"setup main A=127.0.0.1 {ports} --metrics-port {metrics} --valkey V=127.0.0.1"
         )

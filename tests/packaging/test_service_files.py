@@ -1,5 +1,5 @@
 """
-Tests of the systemd units for a server, a proxy, and the process that stores Valkey's writes.
+Tests of the systemd units for a server, our Redis proxy, and our process that replicates a Valkey.
 
 ``check_command`` fails unless its argument is a valid ``multipaxos`` command line.
 """

@@ -17,14 +17,14 @@ from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
 
 # Valid arguments for the subcommands of SENTINEL and of our own command MULTIPAXOS.
 ARGUMENTS = {
-    "PROPOSE": "c 1 0 INCR n",
-    "STALE": "GET n",
-    "WATCH": "0 0",
+    "PROPOSE": "c 1 0 INCR n",  # A command with a request id.
+    "STALE": "GET n",  # A read of the server's local state.
+    "WATCH": "0 0",  # Streams key changes.
     "PROXY": "x",
-    "RULES": "SET 0 quota_mib 9",
-    "HISTORY": "1",
-    "HANDOVER": "A",
-    "RECOVER": "0123456789abcdef",
+    "RULES": "SET 0 quota_mib 9",  # Changes a replicated setting.
+    "HISTORY": "1",  # Lists recent links.
+    "HANDOVER": "A",  # Transfers mastership.
+    "RECOVER": "0123456789abcdef",  # Forces a new cluster after quorum loss.
     **dict.fromkeys(
         ("GET-MASTER-ADDR-BY-NAME", "MASTER", "REPLICAS", "SLAVES", "SENTINELS"), "main"
     ),
@@ -41,14 +41,14 @@ def test_commands_for_one_particular_server_are_refused(harness: ProxyHarness) -
         not in str(harness.ask(f"{name} {subcommand} {ARGUMENTS.get(subcommand, '')}"))
     ]
 
+    # CODES enables error codes, and PACKED enables base64 values.
     assert sorted(served) == ["CODES", "PACKED", "STATUS"]
 
 
 def test_the_audit_log_has_the_clients_user_and_the_proxys_address(tmp_path: Path) -> None:
     """A server logs only what it can verify, which excludes the client's address."""
-    with ServerWithUsers(
-        tmp_path, {"ann": make_user(write=("",))}, 'audit_file = "audit"'
-    ) as auth_server:
+    writer = make_user(write=("",))  # The empty prefix covers all keys.
+    with ServerWithUsers(tmp_path, {"ann": writer}, 'audit_file = "audit"') as auth_server:
         harness = ProxyHarness(auth_server)
         client = harness.connect()
         request_input = client.connection.request_input

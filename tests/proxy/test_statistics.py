@@ -137,7 +137,7 @@ def test_refusals_are_logged_with_the_command_and_the_user(endpoint: Endpoint) -
 def test_a_pipeline_that_is_split_is_not_counted_as_refused(
     cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """The pipeline exceeds the cost limit, so the proxy resends its commands in smaller batches."""
+    """The pipeline's estimated CPU time is too high, so the proxy resends it in smaller batches."""
     master = master_endpoint(cluster)
     client = harness.connect()
     client.ask("SETBIT", "bits", 8_000_000, 1)
@@ -160,6 +160,7 @@ def test_an_unknown_command_that_a_script_ignores_is_logged(cluster: Cluster) ->
 
 
 def test_the_log_of_refusals_is_bounded_and_loses_no_count(cluster: Cluster) -> None:
+    """In each period, only ``SUBJECTS_MAX`` distinct warnings get a line of their own."""
     master = master_endpoint(cluster)
     client = master.connect()
 
@@ -177,7 +178,7 @@ def test_slow_commands_are_kept_newest_first(cluster: Cluster, endpoint: Endpoin
     """Long commands are shortened as in Redis, and a blocking command's wait does not count."""
     client = endpoint.connect()
     client.ask_all(("CLIENT", "SETNAME", "app"), ("SET", "quick", "1"), ("BLPOP", "none", "0.2"))
-    cluster.hop_seconds = 0.04
+    cluster.hop_seconds = 0.04  # The network delay between servers.
     client.ask("SET", "k", b"\xff" * 200)
     client.ask("SADD", "s", *range(40))
     client.ask("EVAL", "return 1", 1, "key")
@@ -206,7 +207,7 @@ def test_slow_commands_are_kept_newest_first(cluster: Cluster, endpoint: Endpoin
 def test_the_slow_log_shows_only_what_its_reader_may_read(prefix: str, is_shown: bool) -> None:
     """Admin permission does not imply read permission."""
     log = SlowLog()
-    writer = Rights("app", read=("a",), write=("a",))
+    writer = Rights("app", read=("a",), write=("a",))  # Permissions are key prefixes.
     log.add(ConnectionState(login=Login("app", writer)), [b"SET", b"a", b"secret"], 1.0)
 
     def shown_to(rights: Rights) -> bytes:

@@ -1,6 +1,8 @@
 """
 Tests of ``Election.start`` and ``stop``, which run a job whenever this process is the leader.
 
+An election is a client-side recipe, as in ZooKeeper. A ``Session`` is a lease that recipes share.
+
 ``simulation`` is a cluster in virtual time. Its ``call`` executes a Redis command, and its
 ``outage`` pauses a majority of the servers. A *program* is a simulated client process.
 

@@ -30,7 +30,8 @@ DOCUMENTED_BEHAVIOURS = [
 @pytest.fixture(scope="module")
 def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Yield the addresses of three servers."""
-    with running_quiet_cluster(tmp_path_factory.mktemp("releases"), "dictionary") as cluster:
+    state_machine = "dictionary"  # The key-value store.
+    with running_quiet_cluster(tmp_path_factory.mktemp("releases"), state_machine) as cluster:
         yield cluster.addresses
 
 

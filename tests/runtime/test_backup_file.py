@@ -50,6 +50,7 @@ STATES = st.recursive(
     max_leaves=8,
 )
 VERSION_2_CONFIG = replace(CLUSTER_CONFIG, rules=replace(CLUSTER_CONFIG.rules, machine_version=2))
+# The key "b" has an expiry time, in microseconds of the replicated clock.
 SMALL_STATE: State = Map({"a": "1", "b": ("2", 9_000_000), "ß": "\U0010ffff"})
 
 
@@ -191,6 +192,7 @@ def test_a_restored_chain_has_the_state_and_higher_link_numbers(tmp_path: Path) 
     assert (backup.chain_id, backup.instance) == ("chain-1", 10**15)
     assert backup.taken_at == f"at {reader.header.taken_at}, after link {reader.header.link}"
     assert backup.sessions_max == CLUSTER_CONFIG.rules.sessions_max
+    # The client sessions of all links below *forgotten_before* count as evicted.
     expected = Snapshot(value=SMALL_STATE, forgotten_before=10**15, time=8_000_000)
     assert backup.snapshot == expected
     assert load_backup_file(tmp_path / "B.backup", Dictionary()) is None
@@ -201,7 +203,8 @@ def test_a_restore_with_hold_version_keeps_the_machine_version_of_the_backup() -
     version_3_backup = make_backup(SMALL_STATE).replace(b'"version":2', b'"version":3')
     *lines, _ = version_3_backup.splitlines(keepends=True)
     text = b"".join([*lines, trailer_line(hashlib.sha256(b"".join(lines)).hexdigest())])
-    replica = ManualReplica(compose(("rejoin",)), empty_disk=True, machine=Dictionary())
+    bootstrapping_class = compose(("rejoin",))  # Only the mixin that creates or joins a chain.
+    replica = ManualReplica(bootstrapping_class, empty_disk=True, machine=Dictionary())
 
     reader = BackupReader(io.BytesIO(text))
     replica.replica.backup = load_backup(
@@ -215,7 +218,7 @@ def test_an_older_version_of_the_state_is_converted(tmp_path: Path) -> None:
 
     class Third(Dictionary):
         version = 3
-        earlier = Dictionary
+        earlier = Dictionary  # The class of the previous version.
 
         @override
         def upgraded(self, state: State) -> State:

@@ -28,10 +28,13 @@ class ClockObserver:
 
 
 def test_servers_find_out_which_clock_runs_too_fast() -> None:
-    """The cluster starts bootstrapped, on a network that loses, delays and duplicates messages."""
     observer = ClockObserver()
     cluster = SimulatedCluster(
-        "ABC", founded=True, rates={"A": 0.995, "B": 1.03}, weather=ROUGH, observers=[observer]
+        "ABC",
+        founded=True,  # Skip the bootstrap.
+        rates={"A": 0.995, "B": 1.03},
+        weather=ROUGH,  # The network loses, delays and duplicates messages.
+        observers=[observer],
     )
     cluster.start()
     server = cluster.servers["A"]

@@ -31,6 +31,7 @@ from multipaxos.runtime.node.connectivity import TIMEOUT_POLLS, ConnectivityMoni
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.status import why_not_ready
 
+# The fields that describe the sender's bootstrap and votes are placeholders.
 PROBE_REPLY = IAmAt(
     asked_in="", birth="b", newborn=False, may_have_voted_on=0, founders=(), founding=None
 )
@@ -169,7 +170,8 @@ def test_a_single_server_is_its_own_majority() -> None:
 
 
 def test_a_server_with_flexible_quorums_needs_a_quorum_for_each_phase() -> None:
-    flexible = with_quorums(compose(WITHOUT_MASTER), promise_size=4, accept_size=2)
+    masterless_class = compose(WITHOUT_MASTER)  # Built from mixins ("strategies").
+    flexible = with_quorums(masterless_class, promise_size=4, accept_size=2)
     harness = MonitorHarness(make_replica(servers="ABCDE", replica_class=flexible))
 
     harness.poll(answering="BC")

@@ -34,6 +34,7 @@ SERVERS = ("A", "B", "C")
 
 
 def envelope(number: int, receiver: str = "B") -> Envelope:
+    """Return a Prepare from A with the proposal *number*, addressed to *receiver*."""
     return Envelope(
         cluster="main",
         chain_id="chain",
@@ -45,7 +46,7 @@ def envelope(number: int, receiver: str = "B") -> Envelope:
 
 
 class FakeNetwork:
-    """A FaultyMessenger, with a record of the messages that it passes on, delays and drops."""
+    """The fault-injecting sender, with a record of what it passes on, delays and drops."""
 
     def __init__(self) -> None:
         self.arrived: list[Envelope] = []

@@ -265,7 +265,8 @@ def test_a_crash_at_any_step_leaves_the_old_state_or_the_new_one(
             loaded_state = load_state(files)
             possible = [loaded_state] if loaded_state in possible else []
 
-        files.lose_power(step * 0.618 % 1)
+        # Multiples of the golden ratio spread evenly between 0 and 1.
+        files.lose_power(surviving_fraction=step * 0.618 % 1)
 
         assert load_state(files) in possible
     assert step > 2 * len(saves) + 20, "checkpoints were written"
@@ -285,7 +286,7 @@ def test_a_power_cut_at_any_step_of_a_start_loses_nothing() -> None:
         files.before_operation = lambda: None
         files.release_locks()
 
-        files.lose_power(step * 0.618 % 1)
+        files.lose_power(surviving_fraction=step * 0.618 % 1)
 
         assert load_state(files) == saves[-1].state
 
@@ -400,7 +401,7 @@ def test_no_save_writes_much_of_a_large_state(monkeypatch: pytest.MonkeyPatch) -
 def test_a_new_version_of_a_users_machine_leaves_no_links_to_replay(
     *, is_built_in: bool, saves: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The user may delete the old version's code. Built-in machines need no such checkpoint."""
+    """The user may delete the old version's code. Built-in state machines need no checkpoint."""
     monkeypatch.setattr(MACHINE, "is_built_in", is_built_in)
     files = SimulatedFileSystem()
     rules = Rules(sessions_max=3, machine_version=1)
@@ -455,7 +456,7 @@ def test_a_small_link_that_was_slow_to_apply_makes_a_checkpoint_due(
 
 
 def test_changing_sessions_max_does_not_alter_the_saved_state() -> None:
-    """Links are replayed with the number of sessions that applied them."""
+    """Links are replayed with the limit on client sessions under which they were first applied."""
     files = SimulatedFileSystem()
     state = initial_state()
     with open_storage(files) as storage:
@@ -538,7 +539,7 @@ def test_a_power_cut_at_any_step_of_a_conversion_loses_nothing() -> None:
         files.before_operation = lambda: None
         files.release_locks()
 
-        files.lose_power(step * 0.618 % 1)
+        files.lose_power(surviving_fraction=step * 0.618 % 1)
 
         with open_storage(files) as storage:
             assert (storage.load(), len(storage.history(100))) == (state, 3)

@@ -154,9 +154,9 @@ def test_a_transaction_goes_through_the_chain_alone() -> None:
     [
         ("SUBSCRIBE", "+switch-master"),
         ("AUTH", "ann", "secret"),
-        ("MULTIPAXOS", "WATCH", "7", "0"),
+        ("MULTIPAXOS", "WATCH", "7", "0"),  # Streams key changes.
         ("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET"),
-        ("MULTIPAXOS", "RULES", "SET", "5", "sessions-max", "9"),
+        ("MULTIPAXOS", "RULES", "SET", "5", "sessions-max", "9"),  # Changes a replicated setting.
         ("MULTIPAXOS", "MEMBERS", "CHECK"),
         ("MULTIPAXOS", "HELLO", "main", "A"),
     ],
@@ -341,7 +341,8 @@ def test_clients_cannot_send_internal_pipeline_commands(name: str) -> None:
 
     connection.dataReceived(request(name, "1", "GET"))
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "1", "0", name, "1", "GET"))
-    connection.dataReceived(request("MULTIPAXOS", "STALE", name, "1", "GET"))
+    stale_read = request("MULTIPAXOS", "STALE", name, "1", "GET")
+    connection.dataReceived(stale_read)
 
     assert transport.take().count(b"-ERR unknown command") == 3
     assert server.pending == []

@@ -59,7 +59,11 @@ def start_server(
 
 
 def submit_all(requests: ServerRequests, reactor: Clock, *commands: str) -> list[Outcome]:
-    """Return the outcomes of *commands*, sent by different clients in one event loop iteration."""
+    """
+    Return the outcomes of *commands*, sent by different clients in one event loop iteration.
+
+    TRANSACTION and READS each wrap several commands, of which each is preceded by its length.
+    """
     outcomes: dict[int, Outcome] = {}
     port = vars(requests)["port"]
     for number, command in enumerate(commands):
@@ -202,7 +206,8 @@ def test_a_transaction_that_would_stall_the_cluster_is_refused(
     """The commands are short, but each copies a long value."""
     requests, reactor = start_server(version=version)
     submit_all(requests, reactor, f"SET k {'é' * 2**20}")
-    transaction = pack_conditional([], [("INCR", "n"), *[("APPEND", "k", "y")] * 1000])
+    commands = [("INCR", "n"), *[("APPEND", "k", "y")] * 1000]
+    transaction = pack_conditional(conditions=[], commands=commands)
 
     assert submit_all(requests, reactor, " ".join(transaction)) == [outcome]
     assert list(requests.driver.replica.snapshot.value) == ["k"]
@@ -231,6 +236,7 @@ def test_a_chain_of_the_second_release_gets_absolute_times_as_durations() -> Non
     """Servers of that release understand only durations."""
     requests, reactor = start_server(version=2)
 
+    # The server that receives the command appends NOW and its time in milliseconds.
     submit_all(requests, reactor, "SET k v EXAT 9 NOW 7000")
 
     after = requests.driver.replica.snapshot
@@ -239,7 +245,7 @@ def test_a_chain_of_the_second_release_gets_absolute_times_as_durations() -> Non
 
 @pytest.mark.parametrize("bound", ["1", "many"])
 def test_only_the_servers_own_append_limit_is_dropped_for_the_first_release(bound: str) -> None:
-    """If a client's limit were dropped, its APPEND would succeed where it must fail."""
+    """APPEND's extra argument limits the value's size. A client's limit must still make it fail."""
     state = start_server()[0].driver.replica.durable
     # A state of the first release has no charter (replicated members and settings).
     snapshot = replace(state.snapshot, charter=None)
@@ -266,7 +272,8 @@ def start_slow_server(log: ChangeLog | None = None) -> tuple[ServerRequests, Clo
     requests, reactor = start_server()
     vars(requests.admission).update(_stopwatch=stopwatch)
     submit_all(requests, reactor, f"SADD s {'x' * 8000}")
-    driver, log = requests.driver, log or ChangeLog(0)
+    driver = requests.driver  # Performs the replica's I/O.
+    log = log or ChangeLog(0)  # The recent key changes, for clients that watch keys.
     driver.host = replace(driver.host, on_changes=log.record)
     driver.replica.background = SlowLinkThread(driver, log, reactor, stopwatch)
     return requests, reactor

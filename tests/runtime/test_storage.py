@@ -4,7 +4,8 @@ Tests that no storage format loses a saved state, or loads a damaged or stale on
 A storage holds a server's durable state and a history of decided links. In the state, ``birth`` is
 the server's incarnation id, ``founding`` is link 0, ``founders`` are the initial members, and
 ``instance`` is the link in progress. A ``NewMaster`` link grants or renews a lease, and its ``bid``
-identifies the request for that lease. ``Nothing`` is a no-op link.
+identifies the request for that lease. ``Nothing`` is a no-op link, and ``Updates`` holds client
+commands. ``Register`` and ``Dictionary`` are state machines.
 """
 
 import errno
@@ -61,6 +62,7 @@ NEEDS_FDATASYNC = pytest.mark.skipif(
 STORAGE_CLASSES: list[type[FileStorage]] = [LogStorage, SqliteStorage, JsonStorage]
 MASTER_LINK = NewMaster(uid="A", lease_seconds=2.0, bid="77aa")
 HELLO_LINK = Updates(
+    # *since* is the earliest link that may contain the request.
     updates=(Update(request_id=RequestID("c1", 7), command=("SET", "hello"), since=3),)
 )
 STATE = DurableState(
@@ -68,14 +70,14 @@ STATE = DurableState(
     founders=(("A", "4f1c"), ("B", "a200")),
     founding=Founding(chain_id="9c61", machine_kind="register", founders=(("A", "4f1c"),)),
     instance=5,
-    votes_from=2,
+    votes_from=2,  # The first link on which the server may vote.
     acceptor=AcceptorState(
         promised_id=ProposalID(3, "C"), accepted_id=ProposalID(2, "A"), accepted_value=HELLO_LINK
     ),
     snapshot=Snapshot(
         value="hello, too",
         sessions={"c2": Session(sequence=1, link=4, result=None)},
-        forgotten_before=1,
+        forgotten_before=1,  # Client sessions from before this link may have been evicted.
         master=MASTER_LINK,
     ),
 )
@@ -652,7 +654,7 @@ def test_a_state_in_another_storage_format_is_refused(disk: Disk) -> None:
 
 
 def test_a_wrong_cluster_error_under_join_suggests_no_server_option(disk: Disk) -> None:
-    """A server that ``multipaxos.join`` starts takes no command-line options from the user."""
+    """An application starts this server by calling ``multipaxos.join``, without a command line."""
     disk.save_sample_state()
     disk.close()
 
@@ -920,7 +922,7 @@ def run_sql(disk: Disk, *statements: str) -> None:
         "UPDATE votes SET promised_number = promised_number + 1",
         "UPDATE votes SET accepted_uid = x'ff'",
         "UPDATE votes SET checksum = ''",
-        "DELETE FROM life",
+        "DELETE FROM life",  # The table with the incarnation id.
         "UPDATE life SET text = replace(text, '4f1c', '4f1d')",
         "DELETE FROM snapshot",
         "UPDATE snapshot SET text = replace(text, 'hello', 'jello')",

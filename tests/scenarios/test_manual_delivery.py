@@ -101,6 +101,7 @@ def test_a_held_message_that_is_delayed_arrives_when_time_passes() -> None:
 
 @pytest.mark.slow
 def test_random_faults_in_a_script_are_seeded_and_end_on_time() -> None:
+    # For 10 s, 2 clients send 4 requests a second to a cluster with a master.
     script = ("seed 3", "master", "faults cruel 10s", "clients 2 4 10s", "advance 20s")
 
     stage = run_script(*script)
@@ -125,7 +126,7 @@ def test_a_run_with_an_injected_bug_continues_after_a_violation() -> None:
     broken = [event.fields["name"] for event in stage.events if event.kind == "violated"]
     chosen = [event.fields["value"] for event in stage.events if event.kind == "chosen"]
 
-    assert broken[0] == "I8 SavedBeforeSent"
+    assert broken[0] == "I8 SavedBeforeSent"  # An invariant's number and name.
     assert "I1 Agreement" in broken
     assert len(chosen) == 2
     assert len(broken) == len(set(broken))
@@ -133,6 +134,7 @@ def test_a_run_with_an_injected_bug_continues_after_a_violation() -> None:
 
 def test_only_a_script_with_an_injected_bug_tolerates_violations() -> None:
     assert not run_script("propose A x").cluster.tolerant
+    # With this bug, a proposer ignores the accepted values that promises report.
     assert run_script("bug own-value", "propose A x").cluster.tolerant
 
 
@@ -210,6 +212,7 @@ def test_quorums_that_need_not_intersect_are_refused_before_anything_happens() -
         ("partition A B | B C", "B is in two groups"),
         ("clock A 0", "a clock runs at a rate from 0.01 to 100"),
         ("propose A x as ann/-1", "the sequence of a request is a whole number"),
+        # This would pause A when it reads its clock.
         ("stall A 1s at reading 0", "the number of a reading is a whole number"),
     ],
 )

@@ -1,5 +1,5 @@
 """
-Tests that batching the scripts of several clients is invisible to those clients.
+Tests that batching the Lua scripts of several clients is invisible to those clients.
 
 The I/O worker is a server's fast path: it takes over client connections, reads them with epoll, and
 submits their requests together. A script that contains ``SLOW_MARKER`` counts as slow.
@@ -101,7 +101,7 @@ def test_a_failing_or_slow_script_makes_no_other_run_twice(
 
 
 def test_a_lost_reply_runs_no_script_again(worker_clients: IoWorkerClients) -> None:
-    """After a catch-up from a snapshot, only short replies are found in the client sessions."""
+    """After a catch-up from a snapshot, the deduplication table has only the short replies."""
     worker_clients.send(
         INCR_SCRIPT, "return ('x'):rep(2e4) .. redis.call('incr', KEYS[1])", INCR_SCRIPT
     )
@@ -141,4 +141,4 @@ def test_a_late_outcome_sends_no_second_reply(worker_clients: IoWorkerClients) -
     worker_clients.worker.fail_all("cut off")
 
     error_codes = [[reply.split()[0] for reply in replies] for replies in worker_clients.replies()]
-    assert error_codes == [["-UNKNOWN"]] * 3
+    assert error_codes == [["-UNKNOWN"]] * 3  # The scripts may or may not have run.

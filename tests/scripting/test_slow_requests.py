@@ -1,9 +1,9 @@
 """
-Tests the cost of slow scripts and transactions, and their effect on the writes behind them.
+Tests the cost of slow Lua scripts and transactions, and their effect on the writes behind them.
 
-ACQUIRE and RELEASE are lock commands. Here "a/l" is the lock, "a/q" its wait queue, and "a/q/b:x" a
-waiter's queue entry. A release notifies the next waiter. ``connector`` connects clients to the
-master, a follower or a proxy.
+ACQUIRE and RELEASE are the lock commands of ``Dictionary``, the key-value state machine. Here "a/l"
+is the lock, "a/q" its wait queue, and "a/q/b:x" a waiter's queue entry. A release notifies the next
+waiter. A client's *route* leads to the master, a follower or our Redis proxy.
 """
 
 from random import Random
@@ -42,7 +42,7 @@ def test_notifying_of_a_lock_release_does_not_replay_a_scripts_other_writes(
     applied = []
     run = Dictionary.run_command
     lines = [*ACQUIRES, *["INCR a/n"] * 9, RELEASES[0], "INCR a/n"]
-    script = pack_script_effects(("",), [tuple(line.split()) for line in lines])
+    script = pack_script_effects(result=("",), writes=[tuple(line.split()) for line in lines])
     after, _ = machine.apply(Map(), script)
 
     def recording_run(*arguments: Any) -> Any:
@@ -54,14 +54,15 @@ def test_notifying_of_a_lock_release_does_not_replay_a_scripts_other_writes(
 
     changes = machine.changes(Map(), after, script)
 
-    assert changes[-2][1] == "b:y"
+    notified_waiter = changes[-2][1]
+    assert notified_waiter == "b:y"
     assert "INCR" not in applied
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 3])
 def test_a_scripts_notifications_equal_those_of_a_full_replay(database: int) -> None:
-    """The script may also change a lock's queue entries, its token counter and its key."""
+    """The script may also change a lock's queue entries, its fencing token counter and its key."""
     rng = Random(1)
     machine = Dictionary()
     notification_count = 0
@@ -75,7 +76,7 @@ def test_a_scripts_notifications_equal_those_of_a_full_replay(database: int) -> 
             state, _ = machine.apply(before, write)
             expected += machine.notifications(before, state, write)
 
-        effects = pack_script_effects(("",), writes)
+        effects = pack_script_effects(result=("",), writes=writes)
         # Between equal states, only the notifications are left.
         assert [*PipelinedMachine(machine).changes(Map(), Map(), effects)] == expected
         notification_count += len(expected)
@@ -86,7 +87,7 @@ def test_a_scripts_notifications_equal_those_of_a_full_replay(database: int) -> 
 def test_short_and_long_transactions_are_parsed_alike(value: str) -> None:
     """A server caches the parsed form of short transactions."""
     for key in map(str, range(100)):
-        name, *arguments = pack_transaction({key: None}, [("SET", key, value)])
+        name, *arguments = pack_transaction(watched={key: None}, commands=[("SET", key, value)])
 
         request = decode_command(Dictionary(), name, map(str.encode, arguments))
 

@@ -1,8 +1,8 @@
 """
 Tests the simulator's clients: one request at a time, retries at other servers, and timeouts.
 
-A request's ``since`` is the earliest link that may contain it. ``founded`` skips the cluster's
-bootstrap.
+A request's ``since`` is the earliest link that may contain it. Its outcome is ``Chosen``
+(committed, in a link of the type ``Updates``) or ``Unknown``. ``founded`` skips the bootstrap.
 """
 
 from multipaxos.chain.links import Chosen, Unknown, Updates
@@ -12,7 +12,7 @@ from multipaxos.instruments.simulation.workloads.schedule import Request
 
 
 def request(number: int, at: float, *, timeout_seconds: float = 30.0) -> Request:
-    """Return a write whose client asks A first."""
+    """Return a write of the single replicated value. The selectors pick the first client and A."""
     return Request(
         number=number,
         at=at,

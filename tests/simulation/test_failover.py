@@ -1,9 +1,8 @@
 """
 Failover time: how long writes stall after the master crashes, in simulated time.
 
-Without the "heartbeats" feature, the master renews its lease by proposing a ``NewMaster`` link.
-
-In the simulator, ``trusting()`` lists the lease holders.
+Without "heartbeats", one of the replica's mixins (strategies), the master renews its lease by
+proposing a ``NewMaster`` link.
 """
 
 from functools import partial
@@ -30,7 +29,8 @@ def seconds_until_answered(cluster: SimulatedCluster, master: PeerID) -> float:
 
 
 def has_master(cluster: SimulatedCluster) -> bool:
-    return bool(cluster.trusting())
+    lease_holders = cluster.trusting()
+    return bool(lease_holders)
 
 
 def is_not_renewing(cluster: SimulatedCluster) -> bool:

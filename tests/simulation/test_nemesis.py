@@ -31,13 +31,13 @@ from multipaxos.trace import TraceEvent
 IS_TRACE_EVENT_OF_FAULT: Mapping[FaultKind, Callable[[TraceEvent], bool]] = {
     FaultKind.CRASH: lambda event: event.kind == "crashed",
     FaultKind.CRASH_IN_SAVE: lambda event: event.kind == "crashed",
-    FaultKind.POWER_FAILURE: lambda event: event.kind == "crashed",
+    FaultKind.POWER_FAILURE: lambda event: event.kind == "crashed",  # Of one server.
     FaultKind.LOST_DISK: lambda event: event.kind == "wiped",
-    FaultKind.POWER_CUT: lambda event: event.kind == "crashed",
+    FaultKind.POWER_CUT: lambda event: event.kind == "crashed",  # Of all servers.
     FaultKind.FULL_DISK: lambda event: "full" in str(event.fields.get("reason")),
     FaultKind.FAILING_WRITE: lambda event: "the disk" in str(event.fields.get("reason")),
     FaultKind.PAUSE: lambda event: event.kind == "paused",
-    FaultKind.STALL: lambda event: event.kind == "paused",
+    FaultKind.STALL: lambda event: event.kind == "paused",  # In the middle of handling an event.
     FaultKind.PARTITION: lambda event: event.kind == "wires",
     FaultKind.ONE_WAY: lambda event: event.kind == "wires",
     FaultKind.BRIDGE: lambda event: event.kind == "wires",
@@ -67,8 +67,8 @@ def make_fault(kind: FaultKind, **details: Any) -> Fault:
         "kind": kind,
         "selector": 1,
         "seconds": 5.0,
-        "magnitude": 0.5,
-        "on_target_side": (False,) * 9,
+        "magnitude": 0.5,  # How much of a torn write survives, or how fast a clock runs.
+        "on_target_side": (False,) * 9,  # For each server, its side of a partition.
     }
     return Fault(**(fields | details))
 
@@ -129,8 +129,8 @@ def test_only_a_minority_of_disks_is_ever_lost() -> None:
 
 def test_disk_losses_before_bootstrap_respect_the_initial_quorum_sizes() -> None:
     """With a phase 1 quorum of four out of five, two lost disks would stop the chain forever."""
-    strategies = strategy_names(master=False, extra=("flexible-quorums",))
-    cluster = SimulatedCluster("ABCDE", replica_class=compose(strategies))
+    mixin_names = strategy_names(master=False, extra=("flexible-quorums",))
+    cluster = SimulatedCluster("ABCDE", replica_class=compose(mixin_names))
     disk_losses = [
         make_fault(FaultKind.LOST_DISK, selector=n, at=0.1 * n, seconds=0.01) for n in (1, 2)
     ]
@@ -151,9 +151,8 @@ def test_the_only_configured_server_may_lose_its_disk() -> None:
     for uid in "BC":
         membership = cluster.servers["A"].replica.snapshot.charter
         assert membership is not None
-        cluster.submit(
-            "A", (MULTIPAXOS, "MEMBERS", "ADD", str(membership.since), uid, f"{uid}:1", f"{uid}:2")
-        )
+        version = str(membership.since)
+        cluster.submit("A", (MULTIPAXOS, "MEMBERS", "ADD", version, uid, f"{uid}:1", f"{uid}:2"))
         cluster.run_for(10)
     assert cluster.servers["C"].replica.is_member
     now = cluster.time.now

@@ -1,5 +1,5 @@
 """
-Simulated runs in which Redis clients use the real server and proxy code.
+Simulated runs in which Redis clients use the real code of the service: servers and our Redis proxy.
 
 Thresholds are size and time constants that a run lowers to reach rare code paths. A campaign is a
 batch of random runs. Invariants are numbered: I9 (applied once), I11 (linearizable), I15 (each
@@ -133,7 +133,7 @@ def transcripts() -> str:
     for seed, profile in enumerate(WORKLOAD_PROFILES):
         run = RandomRun(short_plan(profile, seed, master=seed % 3 > 0))
         assert run.play().answered > 50
-        assert run.undecided is None
+        assert run.undecided is None  # The linearizability check did not give up.
         assert run.redis is not None
         lines += run.redis.transcript()
     return ascii(lines)
@@ -336,7 +336,8 @@ def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade(
     """The proxy waits for data before it calls the state machine, which would refuse the syntax."""
     plans = (short_plan("service", seed, faults="calm") for seed in range(99))
     plan = next(candidate for candidate in plans if candidate.first_version is not None)
-    monkeypatch.setattr(RunPlan, "first_version", 7)  # Plans choose only recent versions.
+    # The state machine's version at the start. Plans choose only recent versions.
+    monkeypatch.setattr(RunPlan, "first_version", 7)
     requests = (
         b"XGROUP CREATE x g $ MKSTREAM",
         b"XGROUP CREATECONSUMER x g c",
@@ -365,7 +366,7 @@ def test_the_checker_recognizes_a_binary_read_sent_before_bootstrap() -> None:
     operation = ClientOperation(
         number=1,
         at=0.0,
-        command=("alone",),
+        command=("alone",),  # The kind of operation: a single command.
         timeout_seconds=inf,
         pipelines=(((b"ZRANK", b"z", b"\xff\x00"),),),
     )
@@ -439,9 +440,11 @@ def test_campaigns_have_redis_clients_unless_an_option_prevents_it() -> None:
     assert {plan.faults for plan in plans} == {"calm", "rough", "cruel"}
     assert {plan.master for plan in plans} == {False, True}
     assert {plan.first_version is None for plan in plans} == {False, True}
+    # Spare servers join and leave at random. "detours" forwards writes to the master via peers.
     for change in ({"inherited": True}, {"spares": 1}, {"master": True, "without": ("detours",)}):
         assert not replace(plans[0], **change).has_redis_clients
-    with_bug = replace(campaign, pattern=RunPlan(seed=0, bug="own-value"))
+    paxos_bug_template = RunPlan(seed=0, bug="own-value")  # Proposers ignore accepted values.
+    with_bug = replace(campaign, pattern=paxos_bug_template)
     for other in (with_bug, replace(campaign, has_service=False)):
         assert not any(run.plan.has_redis_clients for run in all_runs(other))
 

@@ -3,7 +3,7 @@ A sample user-defined strategy (a mixin of the replica) with its own messages an
 
 Like Raft's pre-vote, it polls the peers before it starts a round.
 
-``paxos.wish`` is the value that a server wants to propose.
+``instance`` is the number of the link in progress. Messages and timers are dispatched by name.
 """
 
 from dataclasses import dataclass
@@ -37,7 +37,7 @@ class Willing:
 class PreVoting(BaseReplicatedValue):
     """Asks whether a quorum would vote before it begins a round."""
 
-    strategy = Strategy(inside="master")
+    strategy = Strategy(inside="master")  # Directly after the master's mixin in the MRO.
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
@@ -46,7 +46,8 @@ class PreVoting(BaseReplicatedValue):
     @override
     def start_round(self) -> None:
         self.willing = set()
-        self.broadcast(PreVote(ProposalID(2, self.uid), self.paxos.wish))
+        own_value = self.paxos.wish
+        self.broadcast(PreVote(ProposalID(2, self.uid), own_value))
         self.set_timer(Timer("pre vote"), 0.1)
 
     def receive_pre_vote(self, envelope: Envelope, message: PreVote) -> None:

@@ -8,7 +8,7 @@ A ``ManualReplica`` is a single server (A by default) that the test drives; each
 outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap and
 ``equipment`` configures individual servers. The charter is the replicated membership and settings,
 the founding is link 0, and a birth is a server's incarnation id. ``SHORTCUTS`` stands for all
-optimizations of textbook Paxos.
+optimizations among the strategies, the mixins from which ``compose`` builds a replica's class.
 """
 
 from dataclasses import replace
@@ -145,9 +145,9 @@ def test_a_chain_is_not_superseded_by_its_predecessor_or_by_a_copy(peer_chain_id
         compose(strategy_names(master=False)), state=stored_state(founding=founding, instance=9)
     )
     position_report = IAmAt(
-        asked_in=server.replica.birth,
+        asked_in=server.replica.birth,  # Echoes the requester's incarnation id.
         birth="old",
-        newborn=False,
+        newborn=False,  # The sender already has a chain.
         may_have_voted_on=3,
         founders=(),
         founding=replace(LEGACY_LINK_0, chain_id=peer_chain_id),
@@ -156,6 +156,7 @@ def test_a_chain_is_not_superseded_by_its_predecessor_or_by_a_copy(peer_chain_id
     for uid in "BC":
         server.receive(position_report, sender=uid, chain_id=peer_chain_id)
 
+    # This timer ends the wait for the peers to report their chains.
     assert server.timeout(Timer.DOUBT).halt is None
 
 
@@ -170,9 +171,8 @@ def test_other_survivors_stop_and_new_servers_find_the_new_chain() -> None:
 
     cluster.servers["B"].disk.wipe()
     cluster.start("B")
-    execute(
-        cluster, "A", "MULTIPAXOS", "MEMBERS", "ADD", str(NOW_MICROSECONDS - 1), "B", "b:1", "b:2"
-    )
+    membership_version = str(NOW_MICROSECONDS - 1)
+    execute(cluster, "A", "MULTIPAXOS", "MEMBERS", "ADD", membership_version, "B", "b:1", "b:2")
 
     assert OBSOLETE_CHAIN_MESSAGE in (cluster.servers["C"].halted or "")
     assert cluster.servers["B"].replica.chain_id == cluster.servers["A"].replica.chain_id
@@ -202,9 +202,8 @@ def test_a_server_added_to_a_single_server_cluster_catches_up() -> None:
     old_config = cluster.servers["A"].replica.snapshot.charter
     assert old_config is not None
 
-    added = execute(
-        cluster, "A", "MULTIPAXOS", "MEMBERS", "ADD", str(old_config.since), "B", "b:1", "b:2"
-    )
+    version = str(old_config.since)
+    added = execute(cluster, "A", "MULTIPAXOS", "MEMBERS", "ADD", version, "B", "b:1", "b:2")
     cluster.start("B")
     cluster.run_for(20)
 

@@ -1,9 +1,9 @@
 """
 The "heartbeats" strategy (a mixin of the replica) renews the master's lease without a link.
 
-An idle cluster therefore writes nothing. Followers offer this feature in reply to ``WhereAreYou``,
-and then grant each ``RenewLease``. The fallback is a ``NewMaster`` link. The master alternates
-between the timers ``LEASE_LEFT`` and ``LEASE_RIGHT``; followers use ``FOREIGN_LEASE``.
+An idle cluster therefore writes nothing. Followers offer this feature in reply to the probe
+``WhereAreYou``, then grant each ``RenewLease``. The fallback is a ``NewMaster`` link. The master
+alternates between the timers ``LEASE_LEFT`` and ``LEASE_RIGHT``; followers use ``FOREIGN_LEASE``.
 
 A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
 outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap, ``weather`` is
@@ -48,6 +48,7 @@ from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.machines.charter import Charter, admit_command
 from multipaxos.speed.heartbeats import LeaseRenewed, RenewLease
 
+# "reads" serves local reads, "sync" catches up lagging servers, and "resolution" runs Paxos rounds.
 REPLICA_CLASS = compose(
     ("heartbeats", "reads", "master", "forwarding", "lease", "sync", "resolution")
 )
@@ -56,6 +57,7 @@ C2 = ProposalID(2, "C")
 
 # -- a follower ------------------------------------------------------------------------------------
 
+# *count* numbers the renewals, and *members_since* is the version of the membership.
 RENEWAL_REQUEST = RenewLease(bid=MASTER_B.bid, count=1, members_since=0)
 GRANT = LeaseRenewed(bid=MASTER_B.bid, count=1)
 REFUSAL = replace(GRANT, is_granted=False)
@@ -89,7 +91,7 @@ def follower_with_promise() -> ManualReplica:
 
 
 def advance_one_link(server: ManualReplica) -> ManualReplica:
-    server.decide(Nothing())
+    server.decide(Nothing())  # A no-op link.
     return server
 
 
@@ -163,7 +165,7 @@ def test_a_follower_that_is_behind_grants_and_catches_up() -> None:
     """In an idle cluster, no later link would reveal the gap."""
     assert sent(follower().receive(RENEWAL_REQUEST, instance=7)) == [
         ("B", GRANT),
-        ("B", Sync(votes_from=0)),
+        ("B", Sync(votes_from=0)),  # Requests the missing links.
     ]
 
 
@@ -300,6 +302,7 @@ def test_a_peer_that_answers_but_offers_no_grants_forces_renewals_by_link() -> N
     ]
     assert server.replica.snapshot.master is not None
     server.receive(LeaseRenewed(bid=server.replica.snapshot.master.bid, count=1))
+    # Only the arrival of this reply matters; its fields are placeholders.
     position_report = IAmAt(
         asked_in="", birth="", newborn=False, may_have_voted_on=2, founders=(), founding=None
     )

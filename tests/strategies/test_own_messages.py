@@ -42,6 +42,7 @@ from multipaxos.trace.descriptions.messages import describe_message
 from multipaxos.trace.unplain import UsersMessage
 
 PRE_VOTING = "tests.strategies.pre_vote:PreVoting"
+# A client's command; *since* is the earliest link that may contain it.
 UPDATE = Update(request_id=RequestID("c", 7), command=("SET", "x"), since=1)
 
 
@@ -56,7 +57,7 @@ def message_with_field(hint: object, value: object) -> Any:
 
 
 def test_a_message_goes_to_the_method_of_its_name() -> None:
-    server = ManualReplica(compose((PRE_VOTING, "resolution")))
+    server = ManualReplica(compose((PRE_VOTING, "resolution")))  # "resolution" runs Paxos rounds.
     server.start()
 
     assert [uid for uid, _ in sent(server.write("x"), PreVote)] == ["B", "C"]
@@ -65,6 +66,7 @@ def test_a_message_goes_to_the_method_of_its_name() -> None:
 
 @pytest.mark.parametrize("message", [Willing(1), FetchPart(at=9, number=1)], ids=type)
 def test_a_server_without_the_strategy_ignores_the_message(message: Any) -> None:
+    """``FetchPart`` belongs to the built-in strategy that transfers snapshots in chunks."""
     outbox = ManualReplica().receive(message)
 
     assert (sent(outbox), outbox.save) == ([], None)
@@ -93,14 +95,14 @@ def test_the_wire_format_follows_from_the_fields() -> None:
         (float, 0.5, "0.5"),
         (str, "é\n", "é\\n"),
         (Annotated[int, "a remark"], 7, "7"),
-        (ProposalID, LOWEST, "0."),
+        (ProposalID, LOWEST, "0."),  # Below all real proposal numbers.
         (ProposalID | None, FIRST_PROPOSAL_OF_B, str(FIRST_PROPOSAL_OF_B)),
         (RequestID | None, RequestID("c", 7), "c/7"),
         (int | None, None, "None"),
         (Update, UPDATE, '"x"'),
         (Link, Updates(updates=(UPDATE,)), '"x"'),
         (Link | None, None, "None"),
-        (Link | None, Nothing(), "nothing"),
+        (Link | None, Nothing(), "nothing"),  # The no-op link.
         (tuple[tuple[int, Link], ...], ((1, Nothing()),), "[[1, nothing]]"),
         (tuple[int, ...], tuple(range(9)), "[0, 1, 2, 3, 4, 5, ...]"),
         (DecidedLink, DecidedLink(number=0, link=LEGACY_LINK_0), "link 0"),

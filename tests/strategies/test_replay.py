@@ -1,14 +1,14 @@
 """
 Tests of replay, the strategy (replica mixin) that catches up a lagging server with recent links.
 
-The lagging server sends ``Sync``. The reply is ``Decided`` with the missing links, or ``CatchUp``
-with a snapshot if the sender no longer has them. ``Founding`` is link 0, which bootstraps a chain
-with its initial members (``founders``).
+The lagging server sends ``Sync``, with the first link on which it may vote. The reply is
+``Decided`` with the missing links, or ``CatchUp`` with a snapshot if the sender no longer has them.
+``Founding`` is link 0, which bootstraps a chain with its initial members (``founders``).
 
 ``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. ``LEASE_LEFT`` and ``LEASE_RIGHT``
-are the two timers that a master uses alternately for its own lease. ``FOREIGN_LEASE`` times another
-server's lease. ``weather`` is the simulated network's model.
+and timers that it caused. An ``instance`` is a link's number. ``LEASE_LEFT`` is one of the two
+timers that a master uses alternately for its own lease. ``FOREIGN_LEASE`` times another server's
+lease. ``weather`` is the simulated network's model.
 """
 
 import pytest
@@ -53,6 +53,7 @@ from multipaxos.composition import compose
 from multipaxos.instruments.simulation.network import CALM, NONE, NetworkModel
 from multipaxos.speed import replay
 
+# "sync" detects lagging servers, and "resolution" runs Paxos rounds.
 REPLAYING = compose(["replay", "sync", "resolution"])
 A2 = ProposalID(2, "A")
 B2 = ProposalID(2, "B")
@@ -167,7 +168,7 @@ def test_links_longer_than_a_datagram_are_sent_four_at_a_time() -> None:
 def test_the_number_of_kept_links_is_limited() -> None:
     sender = new_server()
     for _ in range(replay.KEPT_LINKS_MAX + 1):
-        sender.decide(Nothing())
+        sender.decide(Nothing())  # A no-op link.
 
     lost = sender.receive(Sync(votes_from=0), instance=1)
     kept = sender.receive(Sync(votes_from=0), instance=2)

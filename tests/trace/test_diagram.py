@@ -92,6 +92,7 @@ def test_a_chosen_value_is_drawn_before_any_server_learns_it() -> None:
 
 
 def test_a_late_message_is_drawn_where_it_leaves_and_where_it_ends() -> None:
+    """The labels "~2" and "2~" connect the arrow's halves. "2.A" is proposal number 2 of A."""
     rows = str(text_diagram(scenario_trace("08_delayed_accept"))).splitlines()
 
     sent = next(index for index, row in enumerate(rows) if 'Accept 2.A "x" -----~2' in row)
@@ -144,7 +145,8 @@ def test_svg_escapes_values() -> None:
 
 
 def test_an_idle_minute_collapses_to_one_line() -> None:
-    cluster = SimulatedCluster(seed=7, founded=True, strategies=strategy_names(master=True))
+    mixin_names = strategy_names(master=True)
+    cluster = SimulatedCluster(seed=7, founded=True, strategies=mixin_names)
     cluster.start()
     cluster.run_for(60.0)
 

@@ -42,6 +42,7 @@ REQUEST = RequestID("client", 7)
 
 
 def _link(value: str) -> Updates:
+    """Return a link with one write. *since* is the earliest link that may contain that write."""
     return Updates(updates=(Update(request_id=REQUEST, command=("SET", value), since=1),))
 
 
@@ -85,15 +86,16 @@ class _RecordingSink:
 
 
 def _emit_every_event_kind(observer: TraceObserver) -> None:
+    # *clock* identifies the source of the timestamps, and *about* holds metadata.
     observer.header("server", cluster="main", servers=["A", "B"], clock="boot", about={})
-    observer.started(memory=True)
+    observer.started(memory=True)  # The server found a saved state.
     observer.delivered(_envelope("B", "A", ACCEPT_HELLO))
     observer.sent(
         _envelope("A", "B", Accepted(acceptor="A", proposal_id=TWO_A, value=_link("hello")))
     )
     observer.saved(Outbox(save=Save(state=DurableState(birth="b"))))
     observer.happened(_resolved("hello"))
-    observer.timer_set(Timer.SYNC, 10.0)
+    observer.timer_set(Timer.SYNC, 10.0)  # The timer for announcing the server's position.
     observer.timer_cancelled(Timer.SYNC)
     observer.timer_fired(Timer.SYNC)
     observer.called(REQUEST, ("SET", "hello"))
@@ -166,7 +168,7 @@ def test_file_has_one_object_a_line_and_reads_back(tmp_path: Path) -> None:
             "proposal_id": "2.A",
             "value": {
                 "type": "Updates",
-                "passed": 0,
+                "passed": 0,  # How far the link advances the replicated clock.
                 "updates": [
                     {
                         "type": "Update",

@@ -3,9 +3,9 @@ Tests of permissions for key listings, scripts, watches, retries and administrat
 
 ``ServerWithUsers`` is a one-server cluster in virtual time. A user's rights are lists of key
 prefixes, and the default password is "pw". A client's ``ask`` sends a command and returns the
-reply. The keyless value is the one that GET and SET use without a key. ``MULTIPAXOS WATCH`` streams
-changes. ``MULTIPAXOS PROPOSE`` sends a command with a client id and a sequence number, so that
-retries are deduplicated.
+reply. Besides the keys, there is one "keyless" value, which GET and SET access without a key.
+``MULTIPAXOS WATCH link offset`` streams changes. ``MULTIPAXOS PROPOSE client sequence link`` sends
+a command with a request id, so that retries are deduplicated.
 """
 
 import json
@@ -180,11 +180,11 @@ def test_a_retry_is_not_applied_again_after_a_change_of_rights(cluster: ServerWi
 
 
 ADMIN_COMMANDS = [
-    "MULTIPAXOS RULES SET 0 quota_mib 5",
+    "MULTIPAXOS RULES SET 0 quota_mib 5",  # Changes version 0 of the replicated settings.
     "MULTIPAXOS MEMBERS REMOVE 0 B",
     "MULTIPAXOS PROPOSE c 1 0 MULTIPAXOS MEMBERS REMOVE 0 B",
-    "MULTIPAXOS RECOVER other",
-    "MULTIPAXOS HANDOVER A",
+    "MULTIPAXOS RECOVER other",  # Forces a new cluster after quorum loss.
+    "MULTIPAXOS HANDOVER A",  # Transfers mastership.
     "CLIENT LIST",
     "SCRIPT FLUSH",
 ]
@@ -226,6 +226,7 @@ def test_a_new_command_gets_its_rights_from_its_usage(
     declarations = Declarations()
     name = usage.split(maxsplit=1)[0]
     declarations.writes(usage)(lambda *_: None)
+    # Add the command and its signature ("form") to the key-value state machine.
     monkeypatch.setitem(Dictionary.commands, name, declarations[name])
     monkeypatch.setitem(Dictionary.forms, name, declarations[name].form)
     rights = Rights.from_user("ann", USERS["ann"])

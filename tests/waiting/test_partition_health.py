@@ -64,6 +64,7 @@ class ObservedServer:
         self.watcher = cluster.connect(uid, watch)
         self.warnings: list[str] = []
         event_loop: Any = SimpleNamespace(call_later=cluster.reactor.callLater)
+        # This reports outages to an application that runs the server in its own process.
         EmbeddedSupervisor(self.server, event_loop, self.warnings.append, restart=None)
 
     def health_reports(self) -> dict[str, bool]:
@@ -111,13 +112,13 @@ class ObservedServer:
         }
 
     def patroni_warns(self) -> bool:
-        """Return whether the Patroni integration would warn of reduced fault tolerance here."""
+        """Return whether our plugin for Patroni (PostgreSQL HA) warns of low fault tolerance."""
         members = parse_member_list(self.cluster.ask("MULTIPAXOS MEMBERS CHECK", self.uid))
-        return bool(fault_tolerance_warning(members, 3.0, configured_uids=UIDS))
+        return bool(fault_tolerance_warning(members, probe_seconds=3.0, configured_uids=UIDS))
 
     def _service_status(self) -> str:
         statuses: list[str] = []
-        manager: Any = ServiceManager({"NOTIFY_SOCKET": "unused"}, 1, pytest.fail)
+        manager: Any = ServiceManager({"NOTIFY_SOCKET": "unused"}, pid=1, warn=pytest.fail)
         manager._notify = statuses.append  # noqa: SLF001
         manager.set_status = statuses.append
         manager.monitor_server(self.server, SimpleNamespace(callLater=lambda *_: None))
@@ -199,7 +200,8 @@ def test_a_server_that_gets_answers_but_no_links_is_not_healthy(
 
 def test_a_server_that_missed_the_last_link_fetches_it_and_stays_healthy() -> None:
     """An idle cluster without a master sends nothing but probes for a long time."""
-    cluster = Cluster(has_master=False, settings=Settings(sync_seconds=600, compare_seconds=600))
+    rare_anti_entropy = Settings(sync_seconds=600, compare_seconds=600)
+    cluster = Cluster(has_master=False, settings=rare_anti_entropy)
     behind = cluster.servers["C"]
     cluster.cannot_receive.add("C")
     cluster.ask("SET k v", "A")
@@ -268,7 +270,7 @@ def test_status_names_two_servers_that_do_not_answer_each_other(cluster: Cluster
 
     def warnings() -> list[str]:
         statuses = {uid: json.loads(server.status()) for uid, server in cluster.servers.items()}
-        return [line.plain for line in alarm_lines(statuses, 200)]
+        return [line.plain for line in alarm_lines(statuses, width=200)]
 
     cluster.blocked = {("C", "A")}
     cluster.run(DETECTION_SECONDS)
@@ -296,7 +298,8 @@ def test_a_removed_server_is_not_healthy(tmp_path: Path, has_master: bool, is_ma
 
 
 def test_a_server_that_is_short_of_memory_applies_what_the_others_decide(cluster: Cluster) -> None:
-    cluster.servers["B"].requests.admission.headroom = Headroom(4000, lambda _: 0)
+    memory_bytes = 4000
+    cluster.servers["B"].requests.admission.headroom = Headroom(memory_bytes, lambda _: 0)
 
     cluster.ask("SET k " + "x" * 2001, "A")
     cluster.ask("APPEND k x", "C")

@@ -27,7 +27,7 @@ def header(*servers: str) -> TraceEvent:
     """Return a header that names *servers*."""
     fields = {
         "version": 3,
-        "engine": "scenario",
+        "engine": "scenario",  # What produced the trace.
         "cluster": MARKUP,
         "servers": list(servers),
         "clock": "virtual",
@@ -164,7 +164,7 @@ EVENT_FACTORIES: dict[str, Callable[[int], TraceEvent]] = {
         seconds=1.0,
         server="A",
         kind="started" if n == 0 else "promised",
-        fields={"memory": True}
+        fields={"memory": True}  # The server found a saved state.
         if n == 0
         else {"instance": 1, "proposal_id": "2.A", "accepted_id": "0.", "text": ""},
     ),
@@ -177,7 +177,7 @@ EVENT_FACTORIES: dict[str, Callable[[int], TraceEvent]] = {
     "masters": lambda n: TraceEvent(
         seconds=1.0,
         server="A",
-        kind="resolved",
+        kind="resolved",  # A has learned the link. "bid" identifies its attempt to become master.
         fields={
             "instance": n,
             "link": {"type": "NewMaster", "uid": "A", "lease_seconds": 1.0, "bid": "b"},
@@ -219,6 +219,7 @@ def test_cost_is_linear_in_the_number_of_events_of_one_kind(factory_name: str) -
 def test_cost_is_linear_in_the_length_of_a_run(
     run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
+    # For 4 s, faults are mild, and 3 clients send 20 requests a second.
     events, _ = run_and_explain("seed 3\nfaults calm 4s\nclients 3 20 4s\nadvance 5s\n")
     few = events[: len(events) // 4]
 

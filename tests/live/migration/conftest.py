@@ -40,7 +40,7 @@ def cluster() -> Iterator[Any]:
 
 @pytest.fixture
 def proxy(cluster: Any) -> Iterator[str]:
-    """Yield the URL of a proxy in front of *cluster*."""
+    """Yield the URL of our Redis proxy, which forwards commands to *cluster*."""
     (port,) = free_ports(1, socket.SOCK_STREAM)
     command = [sys.executable, "-m", "multipaxos", "proxy", "--listen", f"127.0.0.1:{port}"]
     command += ["--via", "{}:{}".format(*endpoint_of(cluster))]
