@@ -1,5 +1,5 @@
 """
-Sample types that a ``ReplicatedDict`` must be able to store, each with a value.
+Sample types and values for ``ReplicatedDict``, our typed mapping that stores values as JSON.
 
 ``ordinary_types.json`` has the expected JSON of the values.
 """

@@ -58,6 +58,7 @@ class SimulatedStore(AsyncMethods):
     """A client of *cluster*. It lists the *requests* that it has sent, with their times."""
 
     def __init__(self, cluster: FakeCluster | None = None, seed: int = 0) -> None:
+        # By default, a single server with the key-value state machine.
         self.cluster = cluster or FakeCluster(A, machine=Dictionary())
         self.timeout_seconds = 5.0
         self.delivery_for: Callable[[Command], Delivery] = lambda _: Delivery.ANSWERED
@@ -68,6 +69,7 @@ class SimulatedStore(AsyncMethods):
 
     @override
     async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
+        """Return Chosen (committed), Refused (certainly not applied), or Unknown."""
         arguments = to_strings(command)
         self.requests.append((now(), arguments))
         delivery = self.delivery_for(arguments)

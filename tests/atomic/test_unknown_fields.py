@@ -98,7 +98,7 @@ def stored_json(store: Value, key: str = "17") -> Any:
 def orders(store: Value) -> ReplicatedDict[Order]:
     """Return the old code's dict, in which the new code has stored an order."""
     store.set("17", json.dumps(ORDER))
-    return ReplicatedDict(store, "", type=Order)
+    return ReplicatedDict(store, "", type=Order)  # The key prefix is empty.
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
@@ -230,7 +230,7 @@ def test_equal_elements_can_change_places(store: Value) -> None:
 
 
 @pytest.mark.parametrize("value_type", [Order, Any])
-@pytest.mark.filterwarnings("ignore:.*another value")
+@pytest.mark.filterwarnings("ignore:.*another value")  # The warning about a lossy round trip.
 @pytest.mark.parametrize(
     "read",
     [

@@ -123,7 +123,7 @@ def test_a_value_too_deep_to_compare_gets_a_warning(store: Value) -> None:
 
 def test_a_lazy_field_is_never_stored_empty(store: Value) -> None:
     """Pydantic decodes an Iterable as an iterator, which only a non-atomic read leaves intact."""
-    boxes = ReplicatedDict(store, "", type=Box[Iterable[int]])
+    boxes = ReplicatedDict(store, "", type=Box[Iterable[int]])  # The key prefix is empty.
     store.set("k", '{"item":[1,2]}')
 
     for use in (store.atomic(boxes.get), lambda key: boxes.update({key: boxes[key]})):

@@ -21,6 +21,7 @@ from multipaxos.instruments.attack.steps import Action, Setup
 from multipaxos.instruments.attack.workload import Workload
 
 RUN_SECONDS = 32.0
+# Each bug is a set of text replacements in the source of a correct Raft.
 MISTAKES = {
     "a deposed leader reads its own copy": {
         "on_read = on_write = on_cas = on_request": """on_write = on_cas = on_request
@@ -67,6 +68,7 @@ def _use_leader_nemesis(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def run_with_leader_nemesis(command: tuple[str, ...]) -> AttackRun:
+    # A linearizable key-value workload. patience_seconds is the request timeout after the faults.
     setup = Setup(workload="lin-kv", seed="1", seconds=RUN_SECONDS, patience_seconds=5.0)
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
         return run_from_seed(program, setup)
@@ -83,7 +85,10 @@ def test_a_correct_raft_passes_and_its_leader_is_killed_once(tmp_path: Path) -> 
 @pytest.mark.parametrize("name", MISTAKES)
 def test_a_bug_in_raft_is_found_in_one_run(tmp_path: Path, name: str) -> None:
     """Each bug needs a precisely timed leader change, and some need five in a row."""
-    command = write_solution(tmp_path, "raft.py", Mistake(5, 1, MISTAKES[name]))
+    course_milestone = 5
+    failing_run = 1
+    mistake = Mistake(course_milestone, failing_run, MISTAKES[name])
+    command = write_solution(tmp_path, "raft.py", mistake)
 
     run = run_with_leader_nemesis(command)
 

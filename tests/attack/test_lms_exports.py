@@ -147,12 +147,14 @@ def test_files_are_grouped_by_student(
         ("al_1_5_a.zip al_1_6_b.zip bo_2_7_a.zip bo_2_8_b.zip", "canvas", "al_1 bo_2"),
         ("al_1_3_server.py al_1_3_log.py", "{student}_*_*_{file}", "al"),
         ("al_server.py al_log.py bo_server.py", "{student}_{file}", "al bo"),
+        # In the layout "plain", each file or folder at the top belongs to one student.
         ("a/al/server.py a/bo/server.py b/cy.zip b/di.zip", "plain", "a b"),
         (
             "a/al/server.py a/bo/server.py b/cy/server.py b/di/server.py",
             "*/{student}",
             "al bo cy di",
         ),
+        # "poging" is Dutch for "attempt".
         ("P_al_poging_1.txt P_al_poging_1_a.zip", "P_{student}_poging_{attempt}_{file}", "al"),
         ("server.py node.py", "plain", "node server"),
         ("al/src/server.py al/tests/test_it.py", "plain", "src tests"),

@@ -30,9 +30,11 @@ tmpfs /tmp tmpfs rw 0 0
 
 def test_the_metrics_of_our_servers_are_read() -> None:
     """Only requests with the outcome Chosen (committed) count as answered."""
-    metrics = Metrics(Dictionary())
-    for kind in (Chosen, Chosen, Refused):
-        metrics.record_requests([("SET", "k", "v")], kind, 0.001)
+    state_machine = Dictionary()
+    metrics = Metrics(state_machine)
+    latency_seconds = 0.001
+    for outcome_type in (Chosen, Chosen, Refused):
+        metrics.record_requests([("SET", "k", "v")], outcome_type, latency_seconds)
 
     counts = parse_counts(generate_latest(metrics.registry).decode())
 

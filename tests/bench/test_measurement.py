@@ -46,7 +46,7 @@ def test_each_servers_resource_use_is_reported() -> None:
 
 def test_costs_are_reported_per_write() -> None:
     """Each of the three servers counts every link, so a count of 9 means 3 links."""
-    counts = Counts(answers=12, saves=24, messages=48, links=9)
+    counts = Counts(answers=12, saves=24, messages=48, links=9)  # Saves are writes to disk.
     result = load_result(histogram_of(1), writes=12)
 
     measured = build_measurement(Load(), [result], replace(observation(), counts=counts))

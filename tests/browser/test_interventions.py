@@ -43,7 +43,7 @@ def decision_count(page: Page) -> int:
 
 def test_dropping_a_message_forks_the_run_and_keeps_the_original(page: Page) -> None:
     page.open_script(TWO_PROPOSALS_SCRIPT)
-    page.click("[data-manual=messages] summary")
+    page.click("[data-manual=messages] summary")  # Open a menu of manual interventions.
     page.click("[data-manual=messages] [data-command^='drop #']")
 
     wait_for_branch(page)
@@ -53,7 +53,7 @@ def test_dropping_a_message_forks_the_run_and_keeps_the_original(page: Page) -> 
         "?.checkVisibility({opacityProperty: true, visibilityProperty: true});"
     )
     page.wait(lambda: page.run_js(is_lost), "the loss")
-    page.press_on_page("[")
+    page.press_on_page("[")  # Show the previous branch.
     page.wait(lambda: not page.find_all("#spacetime [data-fate=dropped]"), "the run before")
 
 
@@ -95,6 +95,7 @@ def test_the_diagram_stops_redrawing_when_idle(page: Page) -> None:
 
 
 def test_a_run_in_virtual_time_can_be_forked_midway(page: Page) -> None:
+    # "automatic" delivers messages without further commands, and "advance" lets time pass.
     page.open_script("# Alone\nseed 5\nautomatic\npropose A x\nadvance 3s\n")
     page.press_without_render("Home", *9 * ["ArrowRight"])
     page.click("[data-manual=servers] summary")
@@ -184,7 +185,7 @@ def test_strategies_are_switched_on_and_off(page: Page) -> None:
     custom_strategy = "tests.strategies.own:Favourite"
     page.open_script(f"# Mine\nwith {custom_strategy}\npropose A x\n")
     page.press_on_page("2")
-    for name in ("thrifty", "replay"):
+    for name in ("thrifty", "replay"):  # By default, the first is off and the second is on.
         page.click(f"[data-strategy='{name}']")
 
     assert f"with {custom_strategy} thrifty\nwithout replay\n" in page.value("[data-run=script]")
@@ -265,7 +266,7 @@ def test_a_saved_file_opens_from_disk_with_the_network_off(page: Page, tmp_path:
     page.driver.get(path.as_uri())
     page.wait_for_run()
     page.press_on_page(page.keys.HOME)
-    page.press_on_page("d")
+    page.press_on_page("d")  # Jump to the next decision.
     page.press_on_page("1")
     page.wait_for_render()
 

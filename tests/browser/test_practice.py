@@ -57,6 +57,7 @@ def test_the_counterexample_is_removed_once_the_solution_is_correct(page: Page) 
 
     assert submit_solution(page, WRONG_SOLUTION) == "Not yet: two different values are chosen."
     assert page.title == "What promise.py does"
+    # "st" stands for the space-time diagram, and the lamps show which invariants hold.
     labels = [element.text for element in page.find_all(".st-violated .st-pill-words")]
     assert any("two different values are chosen" in label.lower() for label in labels)
     assert not re.search(r"\bI\d+\b", " ".join([*labels, page.text(".lamps")]))

@@ -122,6 +122,7 @@ def test_a_member_is_removed_and_a_pending_one_too() -> None:
 
 
 def test_a_replicated_setting_can_be_changed() -> None:
+    """``promise_size`` and ``accept_size`` are the quorum sizes of Paxos phases 1 and 2."""
     after = apply_command(CLUSTER_CONFIG, "RULES", "SET", "0", "promise_size", "3")
 
     assert after.rules == Rules(sessions_max=9, promise_size=3)
@@ -250,6 +251,7 @@ def test_link_0_has_the_first_configuration() -> None:
 
 
 def update(number: int, *command: str, client: str = "operator", since: int = 1) -> Update:
+    """Return a client's request, first sent while link *since* was in progress."""
     return Update(request_id=request(number, client), command=command, since=since)
 
 
@@ -291,11 +293,12 @@ def test_the_chain_remembers_as_many_clients_as_its_setting_says() -> None:
     assert list(first.snapshot.sessions) == ["client-1", "client-2", "client-3"]
     assert list(second.snapshot.sessions) == ["client-2", "client-3", "operator"]
     assert list(third.snapshot.sessions) == ["client-3"]
-    assert third.snapshot.forgotten_before == 3
+    assert third.snapshot.forgotten_before == 3  # Sessions below this link may have been evicted.
 
 
 def test_a_removed_master_stops_being_master() -> None:
-    master = NewMaster(uid="B", lease_seconds=1.0, bid="b")
+    election_id = "b"
+    master = NewMaster(uid="B", lease_seconds=1.0, bid=election_id)
     before = Snapshot(charter=CLUSTER_CONFIG, master=master)
 
     follower_removed = apply_link(

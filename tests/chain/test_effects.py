@@ -123,7 +123,7 @@ def test_a_server_resumes_where_it_was() -> None:
 def test_an_envelope_names_its_sender_and_link() -> None:
     server = ManualReplica(state=stored_state(instance=4))
 
-    server.replica.send("B", Sync(votes_from=0))
+    server.replica.send("B", Sync(votes_from=0))  # Reports A's position in the chain.
 
     assert server.replica.take_outbox().send == (
         Envelope(
@@ -224,6 +224,7 @@ def test_every_trace_event_names_its_link() -> None:
 
 
 def test_a_refusal_event_names_the_message_and_its_sender() -> None:
+    """Proposal number 1 is reserved for the master, and there is no master."""
     message = Prepare(proposal_id=ProposalID(1, "C"))
 
     outbox = ManualReplica().receive(message, sender="C")
@@ -240,10 +241,10 @@ def test_a_refusal_event_names_the_message_and_its_sender() -> None:
 
 
 def test_an_untraced_server_records_no_events() -> None:
-    machine = FirstRegister()
+    machine = FirstRegister()  # The first release's state machine, which holds one string.
     traced = ManualReplica(machine=machine)
     untraced = ManualReplica(machine=machine)
-    untraced.replica.is_watched = False
+    untraced.replica.is_watched = False  # Turn tracing off.
     number = ProposalID(2, "B")
     link = link_of(write("x"))
 

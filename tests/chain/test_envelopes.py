@@ -50,13 +50,13 @@ POSITION_REPORT = IAmAt(
     founding=LEGACY_LINK_0,
 )
 MESSAGES_THAT_NEED_STATE: list[ChainMessage] = [
-    Sync(votes_from=0),
+    Sync(votes_from=0),  # A periodic position report. Its sender may vote from link 0 on.
     CatchUp(founding=LEGACY_LINK_0, snapshot=Snapshot()),
-    Decided(links=(DecidedLink(number=1, link=Nothing()),)),
+    Decided(links=(DecidedLink(number=1, link=Nothing()),)),  # Link 1 is a no-op.
     SnapshotPart(founding=LEGACY_LINK_0, at=9, number=0, is_last=False, snapshot=Snapshot()),
-    FetchPart(at=9, number=1),
-    Forward(updates=(write("x"),)),
-    Answered(request_id=request(), link=1, result=None),
+    FetchPart(at=9, number=1),  # Requests chunk 1 of the snapshot at link 9.
+    Forward(updates=(write("x"),)),  # Passes a client's request to the leader.
+    Answered(request_id=request(), link=1, result=None),  # The reply to a forwarded read.
     OtherChain(),
 ]
 
@@ -150,6 +150,7 @@ def test_a_position_request_and_its_reply_pass_every_check(
     ],
 )
 def test_the_base_class_ignores_messages_for_strategies(message: ChainMessage) -> None:
+    """SHARED_MESSAGES are the message types that the base class knows."""
     assert ManualReplica().receive(message) == Outbox()
 
 

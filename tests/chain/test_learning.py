@@ -146,7 +146,7 @@ def test_a_catch_up_replaces_the_whole_state() -> None:
 
 def test_clients_whose_updates_are_in_the_skipped_links_are_answered() -> None:
     server = ManualReplica()
-    server.write("1", 1, "one")
+    server.write("1", 1, "one")  # The value, the sequence number, and the client.
     server.write("2", 1, "two")
     server.write("3", 1, "three")
     sessions = {
@@ -189,7 +189,8 @@ def test_reads_stay_queued_through_a_catch_up() -> None:
 def test_a_chain_never_goes_back(instance: int) -> None:
     server = ManualReplica()
 
-    with pytest.raises(AssertionError, match="AppliedOnce"):
+    violated_invariant = "AppliedOnce"
+    with pytest.raises(AssertionError, match=violated_invariant):
         server.replica.install(instance, LEGACY_LINK_0, Snapshot())
 
 

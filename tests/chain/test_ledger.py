@@ -57,6 +57,7 @@ Outcomes = tuple[tuple[RequestID, Outcome], ...]
 def apply_to_register(
     snapshot: Snapshot, number: int, link: Link, *, sessions_max: int = 256
 ) -> tuple[Snapshot, Outcomes]:
+    """Apply *link* to a single-value state machine; return its state and the requests' outcomes."""
     effect = apply_link(snapshot, number, link, machine=Register(), sessions_max=sessions_max)
     return effect.snapshot, effect.outcomes
 
@@ -95,13 +96,15 @@ def test_a_new_master_is_recorded_and_the_value_stays() -> None:
 
 
 def test_the_latest_master_link_wins() -> None:
-    newer = NewMaster(uid="C", lease_seconds=3.0, bid="b")
+    election_id = "b"
+    newer = NewMaster(uid="C", lease_seconds=3.0, bid=election_id)
 
     assert snapshot_after(MASTER_B, newer, link_of(write("x"))).master == newer
 
 
 @pytest.mark.parametrize("link", [Nothing(), LEGACY_LINK_0])
 def test_other_links_change_nothing(link: Link) -> None:
+    """These are a no-op, and the link that bootstrapped a chain in an older release."""
     before = snapshot_after(MASTER_B, link_of(write("x")))
 
     assert apply_to_register(before, 3, link) == (before, ())
@@ -303,7 +306,7 @@ def test_a_request_that_is_in_the_chain_already_changes_nothing() -> None:
 
 
 def test_a_large_result_is_not_remembered() -> None:
-    machine = Dictionary()
+    machine = Dictionary()  # The key-value state machine.
     state = machine.initial().set("k", "x" * 2000)
     update = Update(request_id=request(), command=("SET", "k", "new", "GET"), since=0)
 
@@ -337,6 +340,7 @@ def test_an_unknown_command_is_answered_and_changes_nothing() -> None:
 class ListResultMachine(Register):
     """A machine whose writes return lists."""
 
+    # The syntax of each command.
     forms: ClassVar = {"LIST": CommandForm(usage="LIST length", arguments_min=1, arguments_max=1)}
 
     @override
@@ -355,8 +359,8 @@ def test_the_size_of_a_list_result_is_that_of_its_items(length: int, remembered:
 
 def test_the_results_of_a_pipeline_are_remembered_together() -> None:
     machine = PipelinedMachine(Dictionary())
-    command = pack([("SET", "a", "1"), ("SET", "b", "2")], reads=False)
-    link = link_of(Update(request_id=RequestID("c", 1), command=command, since=1))
+    pipeline = pack([("SET", "a", "1"), ("SET", "b", "2")], reads=False)
+    link = link_of(Update(request_id=RequestID("c", 1), command=pipeline, since=1))
 
     effect = apply_link(Snapshot(value=machine.initial()), 1, link, machine=machine, sessions_max=9)
     retried = apply_link(effect.snapshot, 2, link, machine=machine, sessions_max=9)

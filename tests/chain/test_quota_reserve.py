@@ -33,7 +33,7 @@ from multipaxos.machines.texts import value_from_bytes
 from multipaxos.runtime.node.cost_estimates import prepare_dry_run
 from multipaxos.runtime.node.quota_reserve import annotate_with_reserve
 
-MACHINE = find_machine("dictionary")
+MACHINE = find_machine("dictionary")  # The state machine that executes Redis commands.
 RESERVE_BYTES = MIB // 8
 NONE = 0
 HALF = RESERVE_BYTES // 2
@@ -139,6 +139,7 @@ def test_a_request_gets_its_part_of_the_reserve(line: str, reserve: int) -> None
         assert store_with_tasks(size_max, 6).try_write(line) == (reserve == NONE)
 
 
+# Messages and commands of the job queue libraries that the servers recognize.
 CELERY = '{"headers": {"retries": %d, "root_id": "a", "parent_id": %s}}'
 KOMBU = '{"headers": {}, "properties": {"correlation_id": "a", %s"delivery_mode": 1}}'
 SIDEKIQ = '{"args":[{"retry_count":1,"created_at":1}],"jid":"a","created_at":%s,"enqueued_at":%s}'

@@ -122,6 +122,7 @@ def test_watchers_see_changes_with_and_without_a_key() -> None:
 
 
 def _updates(*commands: Command) -> list[Update]:
+    """Return a client request for each command, first sent while link 1 was in progress."""
     return [
         Update(request_id=request(1, f"client-{number}"), command=command, since=1)
         for number, command in enumerate(commands)
@@ -158,7 +159,8 @@ def test_a_subclass_of_a_built_in_machine_has_its_own_versions() -> None:
         forms = {**Dictionary.forms, "SING": CommandForm(usage="SING")}  # noqa: RUF012
 
     assert (Mine.version, Mine.is_built_in) == (1, False)
-    assert Mine.earlier is None
+    previous_version_class = Mine.earlier
+    assert previous_version_class is None
 
 
 def test_dictionary_version_1_knows_only_its_own_commands() -> None:

@@ -10,10 +10,13 @@ from multipaxos.machines.version_gates import SinceVersion
 def test_only_a_marked_transaction_of_a_new_enough_machine_shows_its_steps() -> None:
     """In an older version, all releases must number the changes in the same way."""
     writes = [("SET", "k", "1"), ("SET", "k", "2")]
+    # pack_conditional builds a transaction from its preconditions and its commands.
     marked = pack_conditional((), mark_stepwise(writes))
     plain = pack_conditional((), writes)
-    failed = pack_conditional([("WATCHED", "k", "0")], mark_stepwise(writes))
-    new = PipelinedMachine(Dictionary())
+    unmet_precondition = ("WATCHED", "k", "0")
+    failed = pack_conditional([unmet_precondition], mark_stepwise(writes))
+    key_value_machine = Dictionary()
+    new = PipelinedMachine(key_value_machine)  # Adds pipelines and transactions.
     old = new.of_version(SinceVersion.STEPWISE_CHANGES - 1)
 
     assert changes_of([marked], new.initial(), new) == (("k", "1"), ("k", "2"))

@@ -1,11 +1,12 @@
 """
 Tests the id and first link number of a successor: a chain that replaces a lost chain.
 
-A recovery or a restore creates a successor. Its link numbers start at the time in microseconds, and
-its id keeps the original's prefix, the origin. A copy gets a new origin, and replaces nothing.
+A forced recovery after quorum loss, or a restore from a backup, creates a successor. Its link
+numbers start at the time in microseconds, and its id keeps the original's prefix, the origin. A
+copy (a backup restored as an independent cluster) gets a new origin, and replaces nothing.
 
-``Founding`` is link 0. ``IAmAt`` is a peer's position report: ``birth`` and ``asked_in`` are
-incarnation ids, and ``newborn`` means that the peer knows no chain.
+``Founding`` is link 0, with the initial members (``founders``). ``IAmAt`` is a position report:
+``birth`` and ``asked_in`` are incarnation ids, and ``newborn`` means that the peer knows no chain.
 """
 
 import re
@@ -75,7 +76,8 @@ def test_only_another_successor_supersedes_a_chain_by_being_ahead(
     )
     from_disk = local_chain_id.encode().decode()
 
-    assert is_superseded(from_disk, 5, by=ahead) is is_later
+    local_link = 5
+    assert is_superseded(from_disk, local_link, by=ahead) is is_later
 
 
 @pytest.mark.parametrize("links", [(5, 5), (5, 6), (6, 5)])

@@ -21,7 +21,7 @@ class LoopbackCluster(SocketCluster):
     """Fake servers A, B and C behind real sockets, with a configuration file that lists them."""
 
     def __init__(self, directory: Path, machine: StateMachine | None = None) -> None:
-        machine = machine or Register()
+        machine = machine or Register()  # Holds one value that needs no key.
         self._listeners = [socket.create_server(("127.0.0.1", 0)) for _ in UIDS]
         super().__init__(*(listener.getsockname() for listener in self._listeners), machine=machine)
         self.by_uid: dict[str, FakeServer] = dict(zip(UIDS, self.servers.values(), strict=True))

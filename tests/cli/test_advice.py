@@ -43,7 +43,11 @@ def test_keygen_suggests_next_in_place_of_the_running_option(tmp_path: Path) -> 
 
 
 def test_recovery_advice_for_join_says_to_change_the_secret_not_run_keygen(tmp_path: Path) -> None:
-    """The next start would overwrite the new key with the key derived from the secret."""
+    """
+    The advice follows a forced recovery after quorum loss.
+
+    The next start would overwrite a new encryption key with the key derived from the secret.
+    """
     write_files(read_settings("localhost", directory=tmp_path), None)
 
     advice = _next_steps(load_config(tmp_path / "cluster.toml").cluster, "B")
@@ -54,6 +58,7 @@ def test_recovery_advice_for_join_says_to_change_the_secret_not_run_keygen(tmp_p
 
 
 def test_bootstrap_advice_for_join_mentions_the_replica_list() -> None:
+    """Every cluster that ``join`` creates is named "joined". Others use ``multipaxos setup``."""
     unreachable = NotReachableError("no answer")
 
     assert "setup" in why_not_bootstrapped({"A": {"cluster": "main"}, "B": unreachable})

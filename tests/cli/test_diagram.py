@@ -35,7 +35,8 @@ def record_trace(path: Path) -> list[TraceEvent]:
 
 def single_server_trace(server: str, events: list[TraceEvent], **header: Any) -> list[TraceEvent]:
     """Return what a real *server* would trace: it cannot see drops, or when a value is chosen."""
-    (head,) = (event for event in events if event.kind == "trace")
+    (head,) = (event for event in events if event.kind == "trace")  # The trace's header.
+    # "engine" says what wrote the trace, and "clock" identifies the clock of its timestamps.
     fields = {**head.fields, "engine": "server", "clock": "boot", **header}
     server_events = [TraceEvent(seconds=head.seconds, server=server, kind="trace", fields=fields)]
     for event in events:

@@ -20,6 +20,7 @@ def practice(*arguments: str) -> Result:
 
 
 def test_starting_an_exercise_never_overwrites_a_solution() -> None:
+    """An exercise, such as "promise" or "quorum", is solved in a file of the same name."""
     assert practice("start", "promise").exit_code == 0
     Path("promise.py").write_text("mine\n")
 

@@ -5,7 +5,7 @@ The input is each server's status reply, or the error from requesting it. In a s
 names the state machine, ``rules`` are the replicated settings (such as both phases' quorum sizes),
 ``hears`` lists the reachable peers, and ``users`` is a digest of the users file. A "respected"
 lease is another server's lease, and "no memory" means no stored state yet. ``2.A`` is round 2 of
-server A. After a recovery, a successor chain such as ``9c61.2`` replaces the chain ``9c61``.
+server A. A forced recovery after quorum loss replaces chain ``9c61`` by a successor, ``9c61.2``.
 """
 
 from pathlib import Path
@@ -145,7 +145,7 @@ def voting_member(uid: str) -> dict[str, Any]:
 HEALTHY_MEMBER: dict[str, Any] = {
     **SERVING,
     "members": [voting_member(uid) for uid in "ABC"],
-    "rules": {"promise_size": 0, "accept_size": 0},
+    "rules": {"promise_size": 0, "accept_size": 0},  # 0 means a majority.
 }
 
 
@@ -238,6 +238,7 @@ def test_quorum_is_unknown_if_servers_refuse_login_and_no_peer_reaches_them() ->
 def test_releases_and_an_unfinished_upgrade_are_shown() -> None:
     """An old server does not report its release, but its state machine version implies it."""
     old = {**HEALTHY_MEMBER, "machine_version": 4, "rules": {"machine_version": 4}}
+    # With "holds_version", a server keeps the cluster on the old state machine version.
     new = {**old, "machine_version": 5, "release": "0.5.0", "holds_version": True}
 
     wide = status_lines(120, A=new, B=old, C=old)

@@ -163,6 +163,7 @@ def test_a_result_of_the_wrong_type_is_a_protocol_error(call: Call, result: Resu
 def test_an_unknown_outcome_from_the_chain_is_final() -> None:
     """Client c has sent a later request, and the session of client d may have been evicted."""
     session = Session(sequence=2, link=5, result=True)
+    # The requests were first sent at link 1 (since), and sessions below link 9 may be gone.
     snapshot = Snapshot(sessions={"c": session}, forgotten_before=9)
 
     for client in ("c", "d"):
@@ -207,7 +208,7 @@ def test_servers_are_tried_in_rotation() -> None:
 
 
 def test_progress_never_goes_back() -> None:
-    progress = ChainProgress()
+    progress = ChainProgress()  # The highest link that the client has seen, and at which server.
     progress.observe(5, A)
     progress.observe(3, B)
 

@@ -15,7 +15,8 @@ class Harness:
     """A client (``store``) configured with *endpoints* of a fake cluster whose master is C."""
 
     def __init__(self, *endpoints: Endpoint) -> None:
-        self.cluster = FakeCluster(machine=Dictionary())
+        key_value_machine = Dictionary()
+        self.cluster = FakeCluster(machine=key_value_machine)
         self.clock = FakeClock()
         self.cluster.set_members(A, B, C)
         self.cluster.master = "c"
@@ -27,7 +28,8 @@ class Harness:
             clock=self.clock.now,
             route=MasterRoute(endpoints),
         )
-        self.store = connect_pool(pool, 5)
+        timeout_seconds = 5
+        self.store = connect_pool(pool, timeout_seconds)
         self.latencies: list[float] = []
 
     def write_for(self, seconds: int) -> list[Endpoint]:

@@ -16,7 +16,7 @@ def parse_commands(lines: str) -> list[RawCommand]:
 
 
 def replies_to(*parts: str | RawCommand, machine: StateMachine | None = None) -> list[Any]:
-    """Return the replies of an empty *machine* to these lines and commands."""
+    """Return the replies of an empty *machine*, by default the key-value store, to *parts*."""
     machine = machine or Dictionary()
     groups = (parse_commands(part) if isinstance(part, str) else [part] for part in parts)
     commands = [prepare_command(raw_command) for group in groups for raw_command in group]

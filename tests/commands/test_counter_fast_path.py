@@ -48,13 +48,13 @@ NOW, EXPIRY_TIME = 8, 9
 def test_only_a_counter_update_with_the_same_expiry_keeps_the_change_marker(
     old: Entry, value: str, expiry: Expiry, keeps_marker: bool
 ) -> None:
-    machine = Dictionary()
-    before = measure_state(Map(k=old))
-    keyspace = Keyspace(before.state, NOW, machine.encoding, before)
+    key_value_machine = Dictionary()
+    before = measure_state(Map(k=old))  # The state, with its size and its key index.
+    keyspace = Keyspace(before.state, NOW, key_value_machine.encoding, before)
 
     keyspace.put("k", value, expiry)
 
-    after = sized_state_after(machine, before, keyspace)
+    after = sized_state_after(key_value_machine, before, keyspace)
     measured = measure_state(after.state)
     assert (after.change_marker is before.change_marker) is keeps_marker
     assert (after.bytes, after.key_index) == (measured.bytes, measured.key_index)

@@ -20,10 +20,13 @@ def test_a_single_command_over_the_cost_limit_changes_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(CostMeter, "cost_max", 100_000)
-    before = measure_state(Map())
+    before = measure_state(Map())  # An empty state, with its size.
     command = ("SADD", "s", *map(str, range(500)))
+    machine = PipelinedMachine(Dictionary())  # Adds pipelines and transactions.
+    no_quota = 0
+    now = 0
 
-    after, result, *_ = apply_within_quota(0, PipelinedMachine(Dictionary()), before, command, 0)
+    after, result, *_ = apply_within_quota(no_quota, machine, before, command, now)
 
     assert (after, result) == (before, TOO_COSTLY)
 

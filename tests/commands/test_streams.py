@@ -187,7 +187,8 @@ def test_a_field_may_look_like_the_injected_timestamp() -> None:
     """The command is timestamped twice, as it is in a transaction."""
     state, added = MACHINE.apply(Map(), MACHINE.dated(timestamped_command("XADD s * NOW 5"), 7))
 
-    assert MACHINE.refusal(("XADD", "s", "*", "NOW", "5")) == NO_TIME_OF_DAY
+    validation_error = MACHINE.refusal(("XADD", "s", "*", "NOW", "5"))
+    assert validation_error == NO_TIME_OF_DAY
     assert (added, *apply_lines(state, "XRANGE s - +")[1]) == ("7-0", (("7-0", ("NOW", "5")),))
 
 
@@ -203,7 +204,8 @@ def test_idle_times_are_measured_in_chain_time() -> None:
     _, (report,) = apply_lines(state, "XINFO STREAM s FULL", milliseconds=50)
 
     assert claimed == [(), ("1-0",), ("1-0", "2-0")]
-    assert report[-1][0][11] == (("1-0", "ann", NOW_MS - 50, 1), ("2-0", "ann", NOW_MS - 30, 2))
+    pending_entries = report[-1][0][11]
+    assert pending_entries == (("1-0", "ann", NOW_MS - 50, 1), ("2-0", "ann", NOW_MS - 30, 2))
 
 
 # ------------------------------------------------------------------------------------------ waiting
@@ -303,6 +305,7 @@ def test_xinfo_stream_full_has_nested_maps_in_resp3() -> None:
 
 
 def test_a_stream_stored_by_version_7_is_still_readable() -> None:
+    """The file holds a state of that state machine version. ``freeze`` makes it immutable."""
     state = freeze(json.loads(Path(__file__).with_name("stream.json").read_bytes()))
     lines = "XRANGE s 8 +", "XPENDING s g - + 9 ann", "XINFO GROUPS s", "XINFO CONSUMERS s g"
 

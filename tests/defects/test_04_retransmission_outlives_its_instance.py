@@ -49,6 +49,7 @@ def test_an_accept_for_a_decided_link_changes_nothing() -> None:
     cluster.run_for(1000)
     before = cluster.servers[late.receiver].disk.state
 
+    # Put the old Accept back into the network, and deliver it by hand.
     cluster.manual.held.append(late)
     cluster.manual.deliver(late)
     cluster.run_for(20)

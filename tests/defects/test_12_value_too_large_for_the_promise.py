@@ -64,6 +64,7 @@ def value_of_size(size: int, text: str) -> str:
 
 def largest_messages(value: str) -> list[Any]:
     """Return the longest message of each kind that a value ever travels in."""
+    # The fields since and forgotten_before are link numbers. Only their length matters here.
     update = Update(request_id=LONG_REQUEST, command=("SET", value), since=LARGEST_INTEGER)
     link = Updates(updates=(update,))
     initial_members = tuple((f"{n}{LONG_UID[1:]}", LONG_NAME) for n in range(wire.SERVERS_MAX))
@@ -74,7 +75,7 @@ def largest_messages(value: str) -> list[Any]:
         for n in range(SESSIONS_MAX)
     }
     return [
-        Forward(updates=(update,)),
+        Forward(updates=(update,)),  # Passes a request to the leader. Answered replies to a read.
         Accept(proposal_id=LONG_PROPOSAL, value=link),
         Accepted(acceptor=LONG_UID, proposal_id=LONG_PROPOSAL, value=link),
         Promise(
@@ -153,7 +154,8 @@ def test_no_message_is_truncated(size: int) -> None:
         ((sent, _),) = server.reactor.sent_datagrams
     else:
         server.reactor.advance(0)
-        sent = server.last_attempt.succeed().drain()[4:]
+        tcp_connection = server.last_attempt.succeed()
+        sent = tcp_connection.drain()[4:]  # Skip the length prefix.
     assert len(sent) == size
     assert decode_envelope(sent) == envelope
 

@@ -32,7 +32,7 @@ def test_a_server_syncs_with_every_peer_but_not_with_itself(servers: tuple[PeerI
 
 def test_a_lagging_server_is_caught_up_when_it_proposes() -> None:
     """In the original, the peers ignored the proposal, and the server waited for its next sync."""
-    cluster = RecordingCluster(manual=True)
+    cluster = RecordingCluster(manual=True)  # Messages wait until the test delivers them.
     cluster.start()
     cluster.drop_all()
     first = cluster.submit_write("A", "x")

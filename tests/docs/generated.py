@@ -279,7 +279,7 @@ _OTHER_TYPE_COMMANDS = [
 
 def strings() -> str:
     """List the syntax of the commands on strings and keys."""
-    # The machine has EVALSHA only for old links.
+    # The state machine has EVALSHA only to replay the links of older releases.
     others = (*_COLLECTION_COMMANDS, *_OTHER_TYPE_COMMANDS, "EVALSHA")
     return _syntax_table(name for name in Dictionary.forms if name not in others)
 
@@ -345,7 +345,8 @@ def unexplored() -> str:
 
 def strategies() -> str:
     """List the strategies, outermost first, with their timers and their own messages."""
-    assert set(Timer) - {Timer.VOUCH} <= TIMERS.keys()
+    obsolete_timers = {Timer.VOUCH}
+    assert set(Timer) - obsolete_timers <= TIMERS.keys()
     return _table(
         ("strategy", "purpose", "enabled", "timers", "own messages"),
         [
@@ -401,7 +402,8 @@ def hooks() -> str:
     } | {"may_propose", "receive_from_ahead"}  # Only users' strategies extend these.
     # These serve the fast path and heartbeats, which a user's strategy turns off.
     extended -= {"is_steady", "add_learners"}
-    on_base = dict.fromkeys(name for layer in reversed(SpeedHooks.__mro__) for name in vars(layer))
+    base_classes = reversed(SpeedHooks.__mro__)  # These define the hooks' defaults.
+    on_base = dict.fromkeys(name for base in base_classes for name in vars(base))
     assert not extended - on_base.keys(), "an overridden method must be a hook of the base class"
     names = [name for name in on_base if name in extended and name[0] != "_"]
     assert set(_MAIN_HOOKS) <= set(names)

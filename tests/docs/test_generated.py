@@ -47,7 +47,7 @@ def test_every_option_has_help_text(name: str) -> None:
 
 
 def test_every_bound_is_listed_or_known_to_be_internal() -> None:
-    """A new ``*_MAX`` constant must be added to ``BOUNDS`` or ``INTERNAL`` in bounds.py."""
+    """A new ``*_MAX`` constant belongs in the manual's limits (``BOUNDS``), or in ``INTERNAL``."""
     constants = set()
     layers = "chain client configuration front_end loop machines runtime speed strategies system"
     for layer in layers.split():

@@ -1,4 +1,4 @@
-"""Extracts code blocks from example/README.md and example/store/README.md."""
+"""Extracts code blocks from the guides to the example multi-Paxos server and key-value store."""
 
 import re
 from textwrap import dedent

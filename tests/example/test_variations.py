@@ -166,15 +166,16 @@ def test_a_correct_variation_passes_the_check(name: str) -> None:
     else:
         example = load_example(CORRECT_EDITS[name])
 
-    runs = generate_runs(example, [40, *range(500, 508)])
+    seeds = [40, *range(500, 508)]
+    runs = generate_runs(example, seeds)
 
     assert [run.error for run in runs if run.error] == []
 
 
 def test_a_failure_is_shrunk_and_drawn_as_in_the_guide() -> None:
-    run = shortest_failure(
-        generate_runs(load_with_mixin(solution("stubborn.py"), "Stubborn"), [50])
-    )
+    guides_wrong_example = load_with_mixin(solution("stubborn.py"), "Stubborn")
+    seeds = [50]
+    run = shortest_failure(generate_runs(guides_wrong_example, seeds))
 
     assert run is not None
     diagram, explanation = blocks("text", "Change it")[0].split("\n\n")

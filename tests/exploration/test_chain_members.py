@@ -73,6 +73,7 @@ def test_removing_the_master_is_safe(
 ) -> None:
     """The master must give up its lease before it proposes its removal, or leases overlap."""
     result = explore(master_removal_model(servers=2, links=3, **bounds))
+    # The master no longer notices that a link ends its own lease.
     monkeypatch.setattr(STRATEGIES["master"], "_deposes_us", lambda *_: False)
     if_it_kept_its_lease = explore(master_removal_model(servers=2, links=3, **bounds))
 
@@ -114,6 +115,7 @@ def test_three_servers_agree_on_the_removal_of_their_master(
     "name", ["memory-not-waited-out", "change-counts-early", "votes-before-named"]
 )
 def test_a_replay_shows_lost_disks_and_non_members(name: str) -> None:
+    """Each *name* is a deliberate bug. Only the first needs a disk loss (a "wiped" event)."""
     events = case_for_bug(name).build_trace(find_counterexample(name))
 
     assert events[0].fields["about"]["bug"] == name

@@ -36,7 +36,8 @@ def servers() -> Iterator[Servers]:
 
 def finding_kind(session: Session, servers: Servers) -> str:
     """Return the kind of failure that *session* reveals, or an empty string."""
-    finding = run_session(session, servers, None, Counter())
+    redis_to_compare_with = None
+    finding = run_session(session, servers, redis_to_compare_with, Counter())
     return "" if finding is None else finding.kind
 
 
@@ -121,6 +122,7 @@ def test_an_injected_bug_is_found(
 def test_an_acl_violation_is_found(
     line: str, verb: str, servers: Servers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Disable the permission check.
     monkeypatch.setattr("multipaxos.front_end.rights.Rights.refusal", lambda *_: None)
 
     kind = finding_kind(make_session(line, USER), servers)

@@ -31,6 +31,7 @@ from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.trace import write_trace
 
+# The profile "windows" keeps several links in flight.
 PIPELINING_PLAN = RunPlan(seed=1, master=True, focus="windows", seconds=6, spares=1)
 
 
@@ -46,8 +47,8 @@ def first_violating_run(bug: str, rule: str) -> RandomRun:
     [
         ("memory-not-waited-out", "members-only"),
         ("lease-from-asking", "lease-runs"),
-        ("lease-not-given-up", "give-up-first"),
-        ("read-from-anybody", "own-office"),
+        ("lease-not-given-up", "give-up-first"),  # Stop local reads before ending the lease.
+        ("read-from-anybody", "own-office"),  # Only the master may read locally.
     ],
 )
 def test_a_violation_names_the_specifications_rule(bug: str, rule: str) -> None:
@@ -100,7 +101,8 @@ def test_the_trace_of_heartbeat_lease_renewals_refines_the_specification(
 def test_a_server_that_joins_a_chain_older_than_the_trace_breaks_no_rule(tmp_path: Path) -> None:
     """The server's first save is at link 0, which was decided before the traces began."""
     plan = RunPlan(seed=3104, servers=1, spares=1, founded=True, master=True, seconds=3, rate=2)
-    run = RandomRun(replace(plan, focus="rest", variety=3104, traced=True))
+    mostly_idle_profile = "rest"
+    run = RandomRun(replace(plan, focus=mostly_idle_profile, variety=3104, traced=True))
     run.play()
     write_trace(tmp_path / "run.ndjson", run.cluster.trace.events)
 
@@ -118,6 +120,7 @@ def test_a_save_that_a_kill_left_untraced_breaks_no_rule(tmp_path: Path) -> None
     cluster.restart("A")
     cluster.run_for(5.0)
     files = split_by_server(cluster.trace.events)
+    # Each start of a server writes a header, whose kind is "trace".
     restart = max(index for index, line in enumerate(files["A"]) if line["kind"] == "trace")
     assert files["A"].pop(restart - 1)["kind"] == "saved"
 
@@ -135,11 +138,13 @@ def test_the_manual_names_only_rules_that_exist() -> None:
 
 
 def test_a_vote_carried_over_by_a_forced_recovery_needs_no_accept_request() -> None:
+    """After a recovery from quorum loss, only the first link may have a vote without an Accept."""
     cluster = SimulatedCluster(("A",), founded=True)
     applied = cluster.invariants.applied
     number = ProposalID(1, "B")
     applied.model.begin_at(1000, Snapshot(charter=cluster.charter))
-    vote = AcceptorState(promised_id=number, accepted_id=number, accepted_value=Nothing())
+    no_op = Nothing()
+    vote = AcceptorState(promised_id=number, accepted_id=number, accepted_value=no_op)
     checker = ServiceRefinementChecker(applied, lambda: 0.0, rate_error=0.0)
 
     checker.on_start("A", DurableState(birth="birth-of-A", instance=1000, acceptor=vote))

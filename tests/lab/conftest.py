@@ -1,4 +1,4 @@
-"""Fixtures for the tests of the web lab: the bundled scripts that drive a simulated cluster."""
+"""Fixtures for the browser UI's tests: scenarios, the scripts that drive a simulated cluster."""
 
 from pathlib import Path
 

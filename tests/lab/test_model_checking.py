@@ -25,7 +25,8 @@ def test_the_page_finds_what_the_command_finds(bug: str) -> None:
 
 
 def test_a_truncated_search_is_reported_as_incomplete() -> None:
-    result = explore_bug("", states_max=100)
+    no_bug = ""
+    result = explore_bug(no_bug, states_max=100)
 
     assert result["run"] is None
     assert "but there are more" in result["said"]

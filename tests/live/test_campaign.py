@@ -33,7 +33,7 @@ BUGGY_CAMPAIGN_ARGUMENTS = (
     "--seed",
     "3",
     "--bug",
-    "gullible-acceptor",
+    "gullible-acceptor",  # Ignores its promise, which violates the invariant "I3 PromiseKept".
 )
 WAIT_SECONDS_MAX = 300.0
 

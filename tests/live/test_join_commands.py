@@ -23,6 +23,7 @@ def start_voter(machine: Host) -> dict[str, str]:
     shared_variables = {"peers": f"127.0.0.1:{machine.free_port()}", "secret": SECRET}
     voter = machine.start("-c", COUNT_STARTS_PROGRAM, **shared_variables, state_dir="voter")
     voter.wait_for("count: 1")
+    # "me" is the replica's own name. It is not on the peer list, so it starts no server.
     return shared_variables | {"me": "job", "state_dir": "job"}
 
 
@@ -35,6 +36,7 @@ def test_the_commands_find_the_cluster_and_leave_no_files(machine, config):
         name, *arguments = command.split()
         machine.start("-m", "multipaxos", name, "--timeout=100", *arguments, **variables).finish()
     address = f"127.0.0.1:{machine.free_port()}"
+    # Our Redis proxy forwards Redis clients to the cluster.
     machine.start("-m", "multipaxos", "proxy", "--listen", address, **variables)
 
     poll_until(lambda: redis_command(f"redis://{address}", "GET", "key") == "value")

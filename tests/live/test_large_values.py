@@ -106,7 +106,7 @@ def test_a_configured_limit_allows_a_value_of_many_megabytes(
 def test_a_server_that_lost_a_large_state_fetches_a_chunked_snapshot(tmp_path: Path) -> None:
     """A and B are restarted too, so that C can catch up only from a snapshot."""
     keys = [f"key-{number}" for number in range(4_000)]
-    server_options = ["--state", "dictionary", "--quiet"]
+    server_options = ["--state", "dictionary", "--quiet"]  # Use the key-value state machine.
     cluster = LiveCluster(tmp_path, master=True, settings=LONG_TIMEOUTS)
     try:
         cluster.start(*UIDS, options=server_options)

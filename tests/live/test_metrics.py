@@ -78,7 +78,7 @@ def scrape_metrics(address: Address) -> dict[str, float]:
 def test_the_metrics_match_what_clients_saw(tmp_path: Path) -> None:
     with running_cluster_with_metrics(tmp_path) as cluster:
         address = metrics_address(cluster, "A")
-        first = cluster.propose("A", "first").link
+        first = cluster.propose("A", "first").link  # The link that holds this write via server A.
         before = scrape_metrics(address)
 
         links = [cluster.propose("A", f"value {number}").link for number in range(10)]

@@ -111,6 +111,7 @@ def test_the_proxy_logs_an_untrusted_server_certificate(
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells what is still in transit")
 def test_a_slow_reader_gets_its_whole_reply_from_a_stopping_proxy(cluster: LiveCluster) -> None:
     """If its next command met a closed socket, the system would discard the rest of the reply."""
+    # Get two free addresses. The names P and Q are arbitrary.
     listen, metrics = (server.client for server in loopback_servers("PQ").values())
     options = ("--listen", str(listen), "--metrics", str(metrics))
     element = b"x" * 30_000
@@ -124,7 +125,7 @@ def test_a_slow_reader_gets_its_whole_reply_from_a_stopping_proxy(cluster: LiveC
             slow.sendall(b"AUTH secret\r\nLPOP q\r\n")
             assert replies.readline() + replies.readline() == b"+OK\r\n$30000\r\n"
 
-            process.send_signal(signal.SIGHUP)
+            process.send_signal(signal.SIGHUP)  # Begins a graceful shutdown.
             assert not idle.recv(1)
             with suppress(OSError):  # This reply comes after the proxy's pass over connections.
                 urlopen(f"http://{metrics}/healthz").close()
@@ -155,7 +156,8 @@ def test_increments_apply_exactly_once_while_masters_pause_and_crash(cluster: Li
         counting = threads.submit(count)
         execute = client.execute_command
         wait_for_progress()
-        (frozen := cluster.processes[execute("INFO")["uid"]]).pause()
+        master_name = execute("INFO")["uid"]
+        (frozen := cluster.processes[master_name]).pause()
         wait_for_progress()
         frozen.resume()
         cluster.kill(execute("INFO")["uid"])

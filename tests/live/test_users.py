@@ -198,7 +198,7 @@ def test_a_command_reports_the_missing_permission(
 
 
 def test_redis_py_logs_in_and_is_audited(cluster: LiveCluster) -> None:
-    """redis-py's lock runs a script, and the 40 increments move the client to the I/O worker."""
+    """redis-py's lock runs a script, and 40 increments trigger the server's fast path."""
     host, port = cluster.config.server("B").client.endpoint
     with redis.Redis(host, port, username="bob", password="pw", socket_timeout=60) as bob:
         with bob.lock("bob/lock"):
@@ -242,6 +242,8 @@ def test_removing_a_user_ends_their_watches(
 def test_an_unauthorized_atomic_call_does_not_fail_the_rest_of_its_batch(
     cluster: LiveCluster,
 ) -> None:
+    """``store.atomic`` runs a function on a ``ReplicatedDict`` as an optimistic transaction."""
+
     async def add_to_all() -> list[Any]:
         login = {"user": "ann", "password": "pw", "timeout_seconds": WAIT_SECONDS_MAX}
         async with connect_async(cluster.addresses, **login) as store:

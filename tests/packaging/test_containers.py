@@ -21,7 +21,7 @@ from tests.docs.documents import ROOT, all_blocks
 from multipaxos.configuration.config import ServerConfig, load_config
 
 CONTAINER = ROOT / "packaging/container"
-PORTS = {7101, 7001, 9101}
+PORTS = {7101, 7001, 9101}  # For peers, clients and metrics.
 
 
 def ports_of(server: ServerConfig) -> set[int]:

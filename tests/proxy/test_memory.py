@@ -7,8 +7,8 @@ results share a byte budget, which these tests lower.
 The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
 ``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
 ``ask`` sends a command and waits for its reply. Towards the proxy, a killed (``dead``) server
-refuses connections, and a ``frozen`` server stops reading. ``login_contexts[()]`` is the proxy's
-state for clients without a password.
+refuses connections, and the replies of a server in ``cannot_send`` do not arrive.
+``login_contexts[()]`` is the proxy's state for clients without a password.
 """
 
 import gc
@@ -263,7 +263,7 @@ def test_replies_survive_a_chunked_snapshot_and_a_restart(
 ) -> None:
     """One server gets the replies from a snapshot, and the others by applying links."""
     monkeypatch.setattr("multipaxos.runtime.options.detect_storage_kind", lambda *_: storage)
-    monkeypatch.setattr(ChunkedSnapshots, "part_characters", 1)
+    monkeypatch.setattr(ChunkedSnapshots, "part_characters", 1)  # The size of a chunk.
     with Cluster(tmp_path) as cluster:
         cluster.cut_off.add(cluster.followers[0])
         cluster.ask(f"MSET a {ELEMENT} b 1 c 2")
@@ -290,6 +290,7 @@ def test_the_least_recently_used_session_is_evicted(monkeypatch: pytest.MonkeyPa
         table, _ = table.with_request(client, link, "done", link=link, time=0)
     later, refusal = table.with_request("c", 9, RESULT_TOO_LARGE, link=9, time=10**12)
 
+    # Sessions that were last used below link forgotten_before may have been evicted.
     assert ([*table.sessions], table.forgotten_before) == (["a", "c"], 2)
     assert ([*later.sessions], later.forgotten_before, refusal) == (["c"], 3, TOO_LONG_TO_KEEP)
 

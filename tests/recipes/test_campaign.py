@@ -32,7 +32,11 @@ RUNS_MAX = 100
 
 @pytest.mark.parametrize("seed", [9, 15, 87])
 def test_the_guarantees_hold_across_restores_and_recoveries(seed: int) -> None:
-    """These seeds cover a full store, an election, locks, and heavy contention."""
+    """
+    The runs restore backups, or force a recovery after quorum loss.
+
+    These seeds cover a full store, an election, locks, and heavy contention.
+    """
     report = run_seed((seed, None))
 
     assert report.violation is None

@@ -222,6 +222,7 @@ def test_a_host_may_wait_for_longer_than_its_period(
 
 def test_a_period_is_shared_with_release_0_4(simulation: RecipeSimulation) -> None:
     """Release 0.4 reserves a period with this SET command, before it acquires the lock."""
+    # The holder's name, the time of the acquisition, and its id.
     text = '{"holder": "old", "since": "2", "hold": "5f"}'
     assert simulation.wait_for_result(start_job(simulation, period_seconds=5))
     assert simulation.call("SET", "job#period/0", text, "NX", "GET", "PX", "240000") is not None

@@ -41,7 +41,7 @@ class MonitoredServer:
             has_master=master,
             starts=False,
             options={"directory": directory, "metrics": Address(host="127.0.0.1", port=9101)},
-            settings=Settings(founding_grace_seconds=0),
+            settings=Settings(founding_grace_seconds=0),  # Bootstrap the cluster without delay.
         )
         cluster.may_halt = True
         self.node: Any = cluster.build("A")

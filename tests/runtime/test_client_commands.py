@@ -3,7 +3,8 @@ How the server interprets Redis requests, and how it formats replies.
 
 ``interpret`` turns a request into an action without any I/O: an immediate reply (bytes), a command
 to propose for consensus, a change of the connection's state, or a command that the server answers
-locally. The Register state machine holds one value, so its commands need no key.
+locally. The Register state machine holds one value, so its commands need no key. Dictionary is the
+key-value state machine.
 
 ``MULTIPAXOS PROPOSE client sequence since command...`` submits a command with a request id, so that
 a retry is safe; *since* is the earliest link that could contain it. ``MULTIPAXOS STALE`` reads the
@@ -267,6 +268,7 @@ class Stopwatch(StateMachine):
     """A user's state machine with command names that the server also defines."""
 
     kind = "stopwatch"
+    # The syntax of each command.
     forms: ClassVar = {name: CommandForm(usage=name) for name in ("TIME", "WATCH", "TRANSACTION")}
 
     @override
@@ -281,7 +283,7 @@ class Stopwatch(StateMachine):
 @pytest.mark.parametrize("name", Stopwatch.forms)
 def test_new_server_commands_do_not_shadow_those_of_a_machine(name: str) -> None:
     config = CommandConfig(machine=Stopwatch(), value_bytes_max=100)
-    machine = PipelinedMachine(GuardedMachine(Stopwatch()))
+    machine = PipelinedMachine(GuardedMachine(Stopwatch()))  # As a server wraps a user's machine.
 
     action = interpret([name.encode()], client_state=ConnectionState(), config=config)
 
@@ -547,6 +549,7 @@ def test_info_has_the_sections_that_were_asked_for() -> None:
 
 
 def test_role_names_the_master() -> None:
+    """The server's newest link is reported as the replication offset."""
     master = Address(host="b.example.org", port=7002)
 
     assert role_reply(Role(link=5)) == b"*3\r\n$6\r\nmaster\r\n:5\r\n*0\r\n"

@@ -37,9 +37,10 @@ class CoalescerHarness:
             cancel_if_unsent=lambda *_, **_more: False,
             flush=lambda: None,
         )
+        key_value_machine = Dictionary()
         self.coalescer = CommandCoalescer[int](
             requests,
-            Dictionary(),
+            key_value_machine,
             self.clock,
             lambda *callers_and_outcome: self.outcomes.append(callers_and_outcome),
         )
@@ -66,7 +67,7 @@ def coalesce(*commands: Command) -> list[Command]:
 
 def test_coalesced_clients_share_a_request_id_and_its_outcome() -> None:
     harness = CoalescerHarness(*TWO_COMMANDS.values())
-    outcome = Chosen(link=5, result=(True, 8))
+    outcome = Chosen(link=5, result=(True, 8))  # Committed, with one result for each command.
     assert harness.requests() == [("PIPELINE", "3", "SET", "a", "1", "2", "INCR", "b")]
 
     request_id = harness.answer(outcome)

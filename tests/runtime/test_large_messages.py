@@ -106,15 +106,16 @@ def test_many_short_arguments_cost_more_than_their_bytes() -> None:
 
 def test_a_large_message_is_encoded_in_the_background() -> None:
     server = MessengerHarness()
-    saves = list[None]()
+    callback_calls = list[None]()
     envelope = from_a(accept_message(LARGE_MESSAGE_BYTES))
-    server.messenger.on_large_message = lambda: saves.append(None)
+    server.messenger.on_large_message = lambda: callback_calls.append(None)
     copy = replace(envelope, receiver="C")
 
     for item in (envelope, copy, from_a(accept_message(1))):
         server.messenger.send(item)
 
-    assert (len(saves), len(server.reactor.sent_datagrams), server.reactor.attempts) == (2, 1, [])
+    counts = len(callback_calls), len(server.reactor.sent_datagrams)
+    assert (*counts, server.reactor.attempts) == (2, 1, [])
     assert server.messenger.large_messages.busy_seconds() > 0
     server.reactor.advance(0)
     sent = [attempt.succeed().drain() for attempt in server.reactor.attempts]

@@ -3,7 +3,8 @@ State files written by older releases still load without loss.
 
 tests/live/states/make.sh creates the archives, which are named for the commit that wrote them. The
 first release stored no charter (members and replicated settings, called rules). The founding is the
-chain's first link, and a birth is an incarnation id.
+chain's first link, and a birth is an incarnation id. The SQLite archive has a master and key-value
+data ("dictionary"). The JSON archive has no master ("plain") and a single value ("register").
 """
 
 import tarfile
@@ -127,7 +128,8 @@ def test_old_collections_and_databases_open(
     others = [name for name in names if name != "n7"]
     if file == "old.backup":
         with open_backup(tmp_path / file) as reader:
-            snapshot = load_backup(reader, machine, 0).snapshot
+            now_microseconds = 0
+            snapshot = load_backup(reader, machine, now_microseconds).snapshot
     else:
         kind = LogStorage if file == "A.state" else SqliteStorage
         options: Any = {"cluster": "old", "sessions_max": 1024, "history_max": 100}
@@ -190,4 +192,5 @@ def test_a_file_keeps_its_format_until_the_chain_knows_its_members(directory: Pa
     reopened = open_storage(directory, "A")
     reopened.load()
     reopened.close()
-    assert (before, reopened.identity.format) == (3, 5)  # The chain has a quota, too.
+    # These are versions of the file format. The new state has a quota as well as members.
+    assert (before, reopened.identity.format) == (3, 5)

@@ -34,6 +34,7 @@ def _encode_request(line: str) -> bytes:
 
 
 def test_replies_match_those_of_redis() -> None:
+    # A single server with the key-value state machine, in virtual time.
     cluster = Cluster(uids="A", has_master=False, options={"state": "dictionary"})
     clients = {is_second: cluster.connect() for is_second in (False, True)}
     lines = REPLIES_PATH.read_text(encoding="ascii").splitlines()

@@ -30,7 +30,7 @@ class FakeServer:
 
     def role(self) -> Role:
         return Role(
-            link=7,
+            link=7,  # The newest link, which serves as the replication offset.
             master=self.master,
             master_has_lease=self.master_has_lease,
             lacks_quorum=self.is_cut_off,
@@ -42,7 +42,7 @@ class FakeServer:
 
 def ask_sentinel(*arguments: str, source: Any, client_state: ConnectionState = CLIENT) -> Any:
     """Return the parsed reply of the server *source* to SENTINEL with *arguments*."""
-    action = action_for("SENTINEL", *arguments)
+    action = action_for("SENTINEL", *arguments)  # Parse the command.
     assert isinstance(action, LocalCommand)
     reader = hiredis.Reader(encoding="utf-8")
     reader.feed(sentinel_reply(action, source, client_state))
@@ -69,9 +69,8 @@ def test_a_server_that_is_cut_off_names_no_master() -> None:
     source = FakeServer()
     source.is_cut_off = True
 
-    (master,) = ask_sentinel(
-        "MASTERS", source=source, client_state=CLIENT._replace(encoding=Encoding(3))
-    )
+    resp3_client = CLIENT._replace(encoding=Encoding(3))
+    (master,) = ask_sentinel("MASTERS", source=source, client_state=resp3_client)
 
     assert (master["name"], master["flags"]) == ("main", "s_down,master")
     assert ask_sentinel("get-master-addr-by-name", "main", source=source) is None

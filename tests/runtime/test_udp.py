@@ -51,9 +51,9 @@ PROPOSAL_2B = ProposalID(2, "B")
 @pytest.mark.parametrize(
     "message",
     [
-        Sync(votes_from=0),
+        Sync(votes_from=0),  # The sender may vote from link 0 on.
         Prepare(proposal_id=PROPOSAL_2B),
-        Accept(proposal_id=PROPOSAL_2B, value=Nothing()),
+        Accept(proposal_id=PROPOSAL_2B, value=Nothing()),  # Proposes a no-op.
         Promise(acceptor="B", proposal_id=PROPOSAL_2A, accepted_id=LOWEST, accepted_value=None),
         Accepted(acceptor="B", proposal_id=PROPOSAL_2A, value=Nothing()),
         Nack(acceptor="B", proposal_id=PROPOSAL_2A, promised_id=PROPOSAL_2B),
@@ -75,8 +75,8 @@ def test_only_a_valid_message_marks_a_peer_as_responsive() -> None:
     messenger = PeerMessenger(
         built_in_config(),
         "A",
-        print,
-        print,
+        print,  # The callback for received messages.
+        print,  # The callback for dropped messages.
         on_peer_status=status_messages.append,
         now=lambda: now[0],
     )

@@ -22,13 +22,14 @@ class FakeSandboxHost:
         self.abort_reason: AbortReason | None = None
         self._result = result
         self.stop_checks_left = stop_checks_max
-        self.shape = PLAIN
+        self.shape = PLAIN  # A reply's RESP type follows from the result's Python type.
         self.sandbox = Sandbox(self)
 
     def run(self, script: str, version: int = 2) -> bytes:
         """Return the reply of *script* in that *version* of RESP."""
-        assert self.sandbox.compile(script, script.encode()) is None
-        return self.sandbox.run(script, [], [], version)
+        digest = script  # Any unique name will do.
+        assert self.sandbox.compile(digest, script.encode()) is None
+        return self.sandbox.run(digest, [], [], version)  # KEYS and ARGV are empty.
 
     def run_command(self, arguments: list[bytes]) -> tuple[Result, ReplyShape]:  # noqa: ARG002
         return self._result(), self.shape

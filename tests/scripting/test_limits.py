@@ -3,7 +3,7 @@ Tests that a Lua script can be stopped at any point, and cannot harm the server'
 
 ``FakeSandboxHost`` runs a script without a server. The script times out once the sandbox has
 checked *stop_checks_max* times whether it must stop. An execution's ``workspace`` is the script's
-private copy of the keyspace.
+private copy of the keyspace, and ``Dictionary`` is the state machine that executes Redis commands.
 """
 
 import sys
@@ -202,9 +202,11 @@ def test_a_slow_script_runs_in_the_background_and_can_be_stopped(
     monkeypatch.setattr(executor, "SECONDS_MAX", 600)
     monkeypatch.setattr(executor, "SECONDS_WITH_COMMANDS_MAX", 600)
     monkeypatch.setattr(threads, "THREADS_MAX", 1)
-    pool = threads.ScriptThreads(1024)
+    value_bytes_max = 1024
+    pool = threads.ScriptThreads(value_bytes_max)
     ended = Event()
     state = measure_state(Dictionary().initial())
+    # Each request calls the script whose digest is "d", with no keys or arguments, in RESP 2.
     executions = [
         ScriptExecution(ScriptRequest([ScriptCall("d", 0, [])], [], 2), {"d": b"while true do end"})
         for _ in range(3)
@@ -233,7 +235,7 @@ def test_what_a_stopped_script_wrote_is_freed_in_its_thread() -> None:
     references = sys.getrefcount(key)
 
     def write_and_stop(execution: ScriptExecution) -> bool:
-        execution.workspace.put_page(key, "leaf")
+        execution.workspace.put_page(key, "leaf")  # Write a node of a collection's tree.
         assert sys.getrefcount(key) > references
         execution.stop_reason = AbortReason.MEMORY
         return True
@@ -255,7 +257,7 @@ def test_a_stopped_script_abandons_a_slow_command(
     execution.workspace = keyspace = ScriptKeyspace(Dictionary(), state)
 
     def stop_and_apply(command: Command) -> Result:
-        execution.stop_reason = AbortReason.COALESCED
+        execution.stop_reason = AbortReason.COALESCED  # It was batched, but must run by itself.
         return ScriptKeyspace.apply(keyspace, command)
 
     monkeypatch.setattr(keyspace, "apply", stop_and_apply)

@@ -13,7 +13,7 @@ from multipaxos.machines.state_machine import Command, CommandForm, Result, Stat
 
 
 class Counters(Dictionary):
-    """Counters by key, which can only be incremented and read."""
+    """The key-value state machine, restricted to incrementing and reading counters."""
 
     kind = "counters"
     forms: ClassVar = {name: Dictionary.forms[name] for name in ("INCR", "GET")}

@@ -1,5 +1,5 @@
 """
-Tests that a simulation's seed determines its trace, byte for byte, on every host and Python.
+Tests that a simulation's seed determines its trace (event log) exactly, on every host and Python.
 
 "none", "calm", "rough" and "cruel" are increasing levels of random faults.
 """
@@ -37,11 +37,11 @@ PLANS = tuple(
         master=master,
         servers=servers,
         storage=storage,
-        state=state,
+        state=state_machine,
         seconds=30,
         traced=True,
     )
-    for seed, faults, master, servers, storage, state in (
+    for seed, faults, master, servers, storage, state_machine in (
         (1, "none", False, 3, "simulated", "register"),
         (1, "none", True, 5, "simulated", "register"),
         (2, "calm", False, 5, "simulated", "register"),

@@ -1,7 +1,8 @@
 """
 Regression tests: simulated runs that failed in a campaign (a batch of random runs).
 
-In a ``RunPlan``, ``focus`` is the fault profile. In the simulator, ``founded`` skips the bootstrap.
+In a ``RunPlan``, ``focus`` is the fault profile, ``state`` the state machine, and ``rate`` the
+requests per second; ``founded`` skips the bootstrap. The proxy forwards Redis clients to servers.
 """
 
 from click.testing import CliRunner
@@ -20,7 +21,9 @@ def test_a_read_that_a_proxy_retried_may_take_effect_at_its_first_attempt() -> N
 
 
 def test_an_absolute_time_may_be_proposed_as_a_duration() -> None:
-    """A server converts the time until it has joined. The checker must still match the write."""
+    """A joining server proposes an expiry time as a TTL. The checker must still match the write."""
+    # --variety seeds the swarm configuration, and "--without reads" disables local reads. The last
+    # two options shrink the run to its request 35, without random delays.
     command = (
         "simulate --seed 326649341 --servers 2 --seconds 0.4 --faults calm --elect-master "
         "--without reads --state-machine dictionary --clients 1 --rate 100 --variety 322920143 "

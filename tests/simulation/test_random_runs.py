@@ -3,9 +3,9 @@ Random simulated runs check safety after every event, and progress once the faul
 
 A strategy is a mixin that adds one protocol feature to the replica.
 
-In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration and ``chances`` sets the
-fault probabilities. The fault levels rise from "none" through "calm" and "rough" to "cruel". In the
-simulator, ``founded`` skips the bootstrap and ``weather`` is the network model.
+In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration, ``chances`` sets the fault
+probabilities, ``rate`` is in requests per second, and ``founded`` skips the bootstrap. The fault
+levels rise from "none" through "calm" and "rough" to "cruel".
 """
 
 from collections import Counter
@@ -62,7 +62,7 @@ def test_no_fault_breaks_an_invariant_with_any_state_machine(
         )
         result = RandomRun(plan).play()
         answered += result.answered
-        answered_elsewhere += result.answered_elsewhere
+        answered_elsewhere += result.answered_elsewhere  # After a retry at another server.
         local_reads += result.local_reads
 
     assert answered > 80
@@ -89,6 +89,7 @@ def test_flexible_quorums_keep_the_invariants(sizes: tuple[int, int], master: bo
 
 @pytest.mark.parametrize("without", ["forwarding", "sync", "reads"])
 def test_a_strategy_that_is_left_out_is_not_needed_for_safety(without: str) -> None:
+    """These strategies forward requests to the leader, catch up on links, and read locally."""
     for seed in range(3):
         plan = RunPlan(seed=seed, faults="cruel", master=True, without=(without,), seconds=30)
         RandomRun(plan).play()

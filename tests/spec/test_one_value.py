@@ -47,6 +47,7 @@ def test_a_change_of_the_rules_file_reaches_the_proof_and_the_run(
     (deleted_code,) = re.findall(r"delete the words\s`(.*?)`", PAGE)
     changed = tmp_path / "rules.py"
     changed.write_text(inspect.getsource(rules).replace(deleted_code, ""), encoding="utf-8")
+    # World is the specification's state. The prover and the run-time checker each import a copy.
     propose = runpy.run_path(str(changed))["World"].propose
     for module in (rules, running_rules):
         monkeypatch.setattr(module.World, "propose", propose)

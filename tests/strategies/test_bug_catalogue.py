@@ -29,7 +29,7 @@ def test_every_bug_has_a_full_description(bug: Bug) -> None:
     for text in (bug.mistake, bug.rule, bug.met):
         assert len(text) > 40
         assert text.endswith(".")
-    assert bug.breaks
+    assert bug.breaks  # The invariants that it violates.
     assert set(bug.breaks) <= set(ALL_RULES)
     assert {counterexample.breaks for counterexample in bug.shortest} <= set(bug.breaks)
 
@@ -47,7 +47,8 @@ def test_a_bug_is_a_few_lines_in_one_place(bug: Bug) -> None:
 
 @pytest.mark.parametrize("bug", ALL_BUGS)
 def test_the_model_checker_or_the_simulator_finds_each_bug(bug: Bug) -> None:
-    assert bug.commands
+    """``not_explored`` and ``not_simulated`` say why the respective tool cannot find the bug."""
+    assert bug.commands  # The command lines that find it.
     for reason in (bug.not_explored, bug.not_simulated):
         assert not reason or reason.endswith(".")
     assert bool(bug.shortest) != bool(bug.not_explored)
@@ -72,7 +73,7 @@ def test_a_bug_changes_only_its_own_part(bug: Bug) -> None:
 def test_the_quorums_of_a_bug_are_used() -> None:
     buggy_class = compose_with(WITHOUT_MASTER, "half-is-enough")
 
-    quorums = throwaway_server(buggy_class, "ABCD").usual_quorums
+    quorums = throwaway_server(buggy_class, "ABCD").usual_quorums  # For all links but the first.
 
     assert quorums.have_promised("AB")
     assert quorums.have_accepted("CD")

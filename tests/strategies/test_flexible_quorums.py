@@ -46,8 +46,8 @@ def test_servers_without_the_strategy_use_the_chains_quorum_sizes() -> None:
 def test_changed_quorum_sizes_take_effect() -> None:
     cluster = SimulatedCluster("ABCDE", strategies=STRATEGY_NAMES, founded=True)
     cluster.start()
-    for since, rule in enumerate(("accept_size", "promise_size")):
-        command = ("MULTIPAXOS", "RULES", "SET", str(since), rule, "0")
+    for last_change_link, rule in enumerate(("accept_size", "promise_size")):
+        command = ("MULTIPAXOS", "RULES", "SET", str(last_change_link), rule, "0")
         call = cluster.submit("A", command)
         assert cluster.run_until(lambda: call.answered, limit_seconds=5.0)  # noqa: B023 - runs now
         assert isinstance(call.outcome, Chosen)

@@ -38,7 +38,7 @@ ALWAYS_LINGERING_MACHINE = "tests.simulation.machines:PatientBids"
 
 
 def lock_value(name: str) -> str:
-    """Return the value of a lock that *name* holds."""
+    """Return the value of a lock that *name* holds. "hold" is the id of the acquisition."""
     return f'{{"holder": "{name}", "hold": "1"}}'
 
 
@@ -62,18 +62,20 @@ class ContendedLock:
             driver_class=UnbatchedDifferentialDriver if strategies == WITH_MASTER else Driver,
         )
         self.cluster.start()
-        self.cluster.run_for(2.2)  # Between two renewals.
+        self.cluster.run_for(2.2)  # Between two renewals of the master's lease.
         self.master = master_of(self.cluster)
         self.follower = other_uids(self.cluster, self.master)[0]
         self.await_call(
             self.cluster.submit(self.master, ("SET", "k", LockRecord(token=0).serialized))
         )
         self.first_acquire = self.await_call(self.lock("ann"))
-        self.cluster.run_for(2 * BUSY_SECONDS)
+        self.cluster.run_for(2 * BUSY_SECONDS)  # Until the master considers the lock idle.
 
     def lock(self, name: str, uid: str | None = None) -> ClientCall:
         """Let *name* ask the master, or *uid*, for the lock."""
-        command = ("LOCK", "k", "k#line", f"k#line/{name}:1", lock_value(name), "60000")
+        queue_entry = f"k#line/{name}:1"
+        lease_ms = "60000"
+        command = ("LOCK", "k", "k#line", queue_entry, lock_value(name), lease_ms)
         return self.cluster.submit(uid or self.master, command)
 
     def unlock(self, name: str) -> ClientCall:
@@ -153,6 +155,7 @@ def test_a_distant_master_proposes_a_waiter_early_behind_a_link_in_flight() -> N
 def test_a_busy_lock_takes_one_link_per_handoff_and_no_sync_messages(
     scenario: ContendedLock,
 ) -> None:
+    """``Sync`` reports a server's position in the chain, for example to announce a decision."""
     cluster = scenario.cluster
     names = ["ann", "bob", "cid"]
     for name in names[1:]:

@@ -1,8 +1,8 @@
 """
 A membership change clears what servers remember in memory about the removed member.
 
-The charter holds the members and the replicated settings (``rules``). A ``founded`` cluster starts
-already bootstrapped. ``equipment`` gives single servers their own class and settings.
+The charter holds the members. A ``founded`` cluster starts already bootstrapped. ``equipment``
+gives single servers their own settings and class, which is composed of mixins (strategies).
 ``trusting()`` lists the servers that believe they hold the master's lease. A textbook peer
 (``speaks_plainly``) needs unoptimized Paxos messages. ``OtherChain`` reports that its sender is on
 a different chain.
@@ -35,8 +35,8 @@ def change_members(cluster: SimulatedCluster, via: str, verb: str, uid: str) -> 
     """Add or remove *uid*, and wait for the others to notice."""
     assert cluster.charter is not None
     addresses = (f"{uid}:7100", f"{uid}:7000") if verb == "ADD" else ()
-    since = str(cluster.charter.since)
-    cluster.submit(via, ("MULTIPAXOS", "MEMBERS", verb, since, uid, *addresses))
+    last_change_link = str(cluster.charter.since)
+    cluster.submit(via, ("MULTIPAXOS", "MEMBERS", verb, last_change_link, uid, *addresses))
     cluster.run_for(2.5)
     assert (uid in cluster.charter.voters) is (verb == "ADD")
 
@@ -84,6 +84,7 @@ def test_removing_a_member_clears_its_digest_mismatch() -> None:
     """An operator clears that alarm by removing the member."""
     cluster = cluster_with_candidates("")
     replica = cluster.servers["A"].replica
+    # A position report from a peer that may vote from link 0 on, with a checksum of its state.
     wrong_digest = Sync(votes_from=0, digest=(replica.instance, replica.snapshot.digest + 1))
     deliver_to_a(cluster, "C", wrong_digest, replica.chain_id)
     assert differing_peers(replica) == ("C",)

@@ -274,7 +274,7 @@ def test_a_proposer_that_is_behind_learns_and_then_gets_its_value_in() -> None:
 @pytest.mark.no_coverage
 @pytest.mark.parametrize("missing", OPTIONAL_CATCH_UP_STRATEGIES)
 def test_a_server_that_lacks_one_catch_up_strategy_still_catches_up(missing: str) -> None:
-    limits = {"part_characters": 10}
+    limits = {"part_characters": 10}  # The size of a snapshot's chunks.
     full_class = type("Has", (compose(strategy_names(master=True)),), limits)
     reduced_names = strategy_names(master=True, without=(missing,))
     reduced_class = type("Lacks", (compose(reduced_names),), limits)
@@ -310,6 +310,7 @@ def test_no_round_begins_within_a_batch_of_decided_links() -> None:
 
     In this set-up, B's lease (``respected_bid``) has expired before the server learns of its link.
     """
+    # "resolution" is the strategy that starts and retries Paxos rounds.
     server = ManualReplica(compose(("sync", "lease", "resolution")), state=stored_state(instance=5))
     server.start()
     server.write("mine")

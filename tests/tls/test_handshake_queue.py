@@ -48,7 +48,7 @@ class SlowPort(TlsPort):
 
 @pytest.fixture
 def port(authority):
-    """Return a port whose current time slice is used up."""
+    """Return a port whose time slice is used up. The fixture *authority* issues its certificate."""
     port = SlowPort(authority)
     port.send_client_hello("first")
     return port

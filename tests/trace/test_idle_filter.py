@@ -26,6 +26,7 @@ def printed_lines(*commands: str) -> list[str]:
         if index == idle_from:
             stream.seek(0)
             stream.truncate()
+        # Only the simulator, not a real server, can observe the moment when a value is chosen.
         if event.server in sinks and event.kind != "chosen":
             sinks[event.server].write(event)
     return stream.getvalue().splitlines()
@@ -39,7 +40,7 @@ def test_a_write_is_printed_with_its_messages() -> None:
     lines = printed_lines("propose A hello", "advance 2s")
 
     assert {line[0] for line in lines if '= "hello"' in line} == {"A", "B", "C"}
-    assert any("Accepted 1." in line for line in lines)
+    assert any("Accepted 1." in line for line in lines)  # The master's proposal number is 1.
     assert not any("is master" in line for line in lines)
 
 

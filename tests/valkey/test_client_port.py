@@ -82,7 +82,7 @@ def test_protected_mode_sees_the_real_address(
     standby = simulation.start_host()
     assert connect(simulation, standby, address).counterpart is not None
 
-    primary.valkey.is_open_to_all = False
+    primary.valkey.is_open_to_all = False  # Protected mode now refuses remote clients.
     simulation.run(1)
 
     for host in (primary, standby):
@@ -95,7 +95,7 @@ def test_connection_ends_with_its_term(simulation: KeeperSimulation) -> None:
     primary = simulation.start_host()
     standby = simulation.start_host()
     before = connect(simulation, standby)
-    standby.valkey.is_busy = True
+    standby.valkey.is_busy = True  # As in a long script. This delays the takeover.
     primary.task.cancel()
     simulation.hosts.remove(primary)
     simulation.run(1)

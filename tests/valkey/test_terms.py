@@ -1,9 +1,9 @@
 """
 Tests what Valkey's clients see during failovers: no lost write, and no stale read.
 
-A keeper runs a Valkey. During its term as primary, it appends Valkey's writes to a log in the Paxos
-cluster, and its output gate holds replies back until they are stored. The log head is the key that
-names the term and the log chunks (``pieces``).
+A keeper is our process that runs a Valkey. During its term as primary, it appends Valkey's writes
+to a log in the Paxos cluster, and its output gate holds replies back until they are stored. The log
+head is the key that names the term and the log chunks (``pieces``).
 
 In the simulation, a request without values is a read, and each reply contains all of Valkey's data.
 ``send_request`` returns a list to which the reply is appended later.
@@ -127,12 +127,12 @@ def test_long_script_deposes_nobody(simulation: KeeperSimulation) -> None:
     simulation.start_host()  # A standby.
     primary.valkey.is_busy = True
 
-    message = primary.send_request()
+    replies = primary.send_request()
     simulation.run(20)
-    assert message == []
+    assert replies == []
     primary.valkey.is_busy = False
 
-    assert simulation.run_until(lambda: message) < 1
+    assert simulation.run_until(lambda: replies) < 1
 
 
 def test_standby_that_lags_does_not_take_over(simulation: KeeperSimulation) -> None:
@@ -238,6 +238,7 @@ def violations_in_random_run(seed: int) -> list[str]:
                 (int(reply.get("n", 0)) for _, received in requests for reply in received),
                 default=0,
             )
+        # Keepers try to recover if their log was deleted from the cluster.
         recovery_problems = [
             host.keeper.recovery.problem
             for host in simulation.hosts

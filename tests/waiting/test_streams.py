@@ -86,7 +86,8 @@ def test_an_idle_consumers_seen_time_is_updated_only_periodically(cluster: Clust
         assert cluster.ask(group_read_command("ann", SEEN_TIME_INTERVAL_MS // 4), "B") is None
 
     assert cluster.applied_commands().count("XREADGROUP") == 2
-    assert cluster.ask("XINFO CONSUMERS s g")[0][5] < SEEN_TIME_INTERVAL_MS
+    idle_ms = cluster.ask("XINFO CONSUMERS s g")[0][5]
+    assert idle_ms < SEEN_TIME_INTERVAL_MS
 
 
 @pytest.mark.parametrize(
@@ -133,13 +134,13 @@ def test_a_reported_idle_time_is_made_durable_by_a_link(
         cluster.ask(command)
     replica = cluster.servers[cluster.followers[0]].replica
     cluster.run(3)
-    delivered = replica.snapshot.time
+    delivered_at_us = replica.snapshot.time
 
     client = cluster.connect(cluster.master, *before, read)
     cluster.run()
 
     idle_ms = client.read()[-1][0][idle_index]
-    assert 2000 < idle_ms <= replica.snapshot.time // 1000 - delivered // 1000
+    assert 2000 < idle_ms <= replica.snapshot.time // 1000 - delivered_at_us // 1000
 
 
 def test_stream_commands_are_refused_until_the_upgrade_is_finished() -> None:

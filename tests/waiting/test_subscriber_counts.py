@@ -131,7 +131,7 @@ def test_a_truncated_report_keeps_the_oldest_channels(
 def test_nothing_is_reported_before_the_upgrade_is_finished(
     cluster: Cluster, reports: list[Envelope], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A server older than NOTICES_RELEASE would reject the report as malformed."""
+    """Peer protocol versions below NOTICES_RELEASE reject the report. RELEASE is our version."""
     monkeypatch.setattr("multipaxos.runtime.server.NOTICES_RELEASE", RELEASE + 1)
 
     cluster.connect("A", "SUBSCRIBE news")

@@ -50,7 +50,8 @@ def test_a_rule_is_said_to_be_broken_only_where_a_bug_is_switched_on(
 
     paragraphs = [why[1] for why in explanation.why if why]
     paragraphs += [proposal.text for proposal in explanation.proposals]
-    if "bug" not in events[0].fields["about"]:
+    run_metadata = events[0].fields["about"]
+    if "bug" not in run_metadata:
         assert not [paragraph for paragraph in paragraphs if BROKEN_RULE_PHRASE in paragraph]
 
 

@@ -1,5 +1,5 @@
 """
-Tests of ``multipaxos lab --export``, which writes a static web site.
+Tests of ``multipaxos lab --export``, which writes our Paxos visualizer as a static web site.
 
 The site has the story (the interactive Paxos tutorial), and a page for each simulator run. Readers
 can change the runs only if npm could fetch Pyodide, which runs Python in the browser.
@@ -32,7 +32,8 @@ def test_the_story_is_written_as_files_that_need_no_server(tmp_path: Path) -> No
     ]
     assert json.loads(embedded_json) == chapters
     assert page.external_urls == []
-    assert "default-src 'none'" in page.policy
+    content_security_policy = page.policy
+    assert "default-src 'none'" in content_security_policy
     runs = {
         f"{chapter['number']}-{run}.html"
         for chapter in chapters

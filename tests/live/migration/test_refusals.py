@@ -95,7 +95,7 @@ def test_a_target_with_lower_limits_gets_all_that_it_can_hold(
     if limit == "proto-max-bulk-len":
         expected.append("string")
 
-    check = migrate(redis, target, "--check")
+    check = migrate(redis, target, "--check")  # A dry run.
     migration = migrate(redis, target)
 
     assert (check.exit_code, reported_keys(check.output)[:2]) == (1, expected[:2])
