@@ -71,6 +71,7 @@ class Account:
 
 def sent_requests(cluster: SocketCluster, name: str) -> list[list[str]]:
     """Return the requests that begin with *name*."""
+    # The command follows the client id, the sequence number and a link number.
     return [command for command in cluster.servers[A].proposals() if command[3] == name]
 
 
@@ -192,6 +193,7 @@ def test_a_thousand_keys_take_one_read(store: Value, cluster: SocketCluster) -> 
     store.set("999", 1)
 
     assert counts.get_many(*map(str, range(1000))) == [None] * 999 + [1]
+    # The batched read is a MULTIPAXOS subcommand, and a commit is a TRANSACTION.
     assert len(sent_requests(cluster, "MULTIPAXOS")) == 1
     assert sent_requests(cluster, "TRANSACTION") == []
 
@@ -232,6 +234,7 @@ def test_a_commit_whose_reply_is_lost_is_applied_at_most_once(
     store: Value, cluster: SocketCluster
 ) -> None:
     add = atomic_incrementer(store)
+    # b"" is a normal reply. FORGOTTEN means that the server can no longer deduplicate the retry.
     cluster.servers[A].scripted_replies += [b"", LOSE_REPLY]
     cluster.servers[B].scripted_replies += [b"", b"", b"-UNKNOWN:FORGOTTEN too late\r\n"]
 
@@ -444,6 +447,7 @@ def test_a_starved_call_reports_why_it_could_not_reserve_its_keys(
     competing_values = iter(range(10**6))
     execute = store.execute
     store._atomic_runner._now = lambda: next(ticks)  # noqa: SLF001 - its clock
+    # A reservation is made with SADD.
     store.execute = lambda *command, **options: (
         Refused(reason="NOPERM no") if "SADD" in command else execute(*command, **options)
     )

@@ -3,7 +3,8 @@ Tests ``multipaxos attack`` in lockstep: correct programs pass, bugs are found, 
 
 That command tests a student's consensus program under faults. In lockstep, nodes handle one event
 at a time in virtual time, so a seed determines the run. A milestone is one assignment of the
-course, and ``patience_seconds`` is how long a run waits for progress.
+course, and ``patience_seconds`` is how long a run waits for progress. Messages, error codes and
+"lin-kv" (a linearizable key-value store) follow Jepsen's Maelstrom.
 """
 
 import re
@@ -72,6 +73,7 @@ def test_a_right_solution_passes(tmp_path: Path, name: str, milestone: int, runs
     assert outcome.runs >= runs
 
 
+# Adapters for our small teaching server, and for the production server.
 @pytest.mark.parametrize("name, milestone", [("example_node", 3), ("service_node", 5)])
 def test_our_own_servers_pass(name: str, milestone: int) -> None:
     command = (sys.executable, "-m", f"multipaxos.instruments.course.{name}")
@@ -243,6 +245,7 @@ def test_nondeterminism_is_reported_with_the_first_differing_line(
 ) -> None:
     edits = {
         "(Node):": '(Node):\n    counter = __import__("itertools").count()',
+        # show() reports a node's variables for display.
         "self.is_decided = False": f"self.is_decided = False; self.show(luck={source})",
     }
 
@@ -317,6 +320,7 @@ def test_a_reply_that_a_retry_follows_is_drawn_as_lost(tmp_path: Path) -> None:
             program, Setup(workload="lin-kv", faults=("retries",)), steps, checks_progress=False
         )
 
+    # The scene is the run's message sequence diagram, and an arrow's `words` are its label.
     arrows = [row for row in build_scene(run).steps if isinstance(row, Arrow)]
     assert [arrow.words for arrow in arrows if arrow.tip is ArrowTip.LOST] == ["cas_ok"]
     assert "from 0 to 1 failed with error 22, but" in str(run.violation)

@@ -72,6 +72,7 @@ def test_csv_has_a_line_for_each_load(tmp_path: Path) -> None:
     assert [line["pipeline"] for line in loads] == ["1", "16"]
     assert float(loads[0]["requests_per_second"]) == pytest.approx(20)
     assert float(loads[0]["cpu_of_all"]) == pytest.approx(1.0)
+    # The servers' own count of replies, and the time without writes during a failover.
     assert loads[0]["counted"] == loads[0]["gap_seconds"] == ""
     assert [line["second"] for line in slices] == ["0.0", "0.1"] * 2
     assert [line["clients"] for line in slices] == ["1", "1", "2", "2"]
@@ -119,6 +120,7 @@ def test_throughput_is_plotted_against_latency() -> None:
 
 
 def test_a_failover_is_marked() -> None:
+    # B is killed 0.11 s into the run.
     figure = over_time_figure([measurement(observed=observation(killed=("B", 0.11)))])
     plain = over_time_figure([measurement()])
 

@@ -48,7 +48,8 @@ def status_text(page: Page) -> str:
 
 def write_value(page: Page, server: str, value: str) -> None:
     """Write *value* through *server*, retrying until it succeeds."""
-    page.select_option("[data-live=ask]", server)
+    server_menu = "[data-live=ask]"
+    page.select_option(server_menu, server)
     page.fill("[data-live=value]", value)
 
     def is_set() -> bool | None:
@@ -86,9 +87,10 @@ def test_writes_succeed_while_a_server_is_killed_or_paused(cluster_page: Page) -
     cluster_page.run_js(RECORD_EVENT_KINDS_JS)
     write_value(cluster_page, "A", "first")
     # Without saved state, B would need both peers to rejoin, but C is about to be paused.
-    link = f'{SERVER_CARD_SELECTOR.format("B")} [data-live="about"]'
+    server_summary = f'{SERVER_CARD_SELECTOR.format("B")} [data-live="about"]'
     cluster_page.wait(
-        lambda: cluster_page.text(link).startswith("at link") or None, "B has saved something"
+        lambda: cluster_page.text(server_summary).startswith("at link") or None,
+        "B has saved something",
     )
     apply_action(cluster_page, "B", "kill", "down")
     write_value(cluster_page, "A", "without B")
@@ -100,6 +102,7 @@ def test_writes_succeed_while_a_server_is_killed_or_paused(cluster_page: Page) -
     write_value(cluster_page, "A", "without C")
     apply_action(cluster_page, "C", "resume", "up")
 
+    # "resolved" means that a server has learned a decision.
     expected_kinds = {"crashed", "paused", "resumed", "resolved"}
     cluster_page.wait(
         lambda: expected_kinds <= recorded_event_kinds(cluster_page) or None,
@@ -163,6 +166,7 @@ def test_while_nothing_happens_nothing_is_drawn(cluster_page: Page) -> None:
 
 
 def test_the_diagram_shows_the_live_cluster_only_after_follow_is_ticked(cluster_page: Page) -> None:
+    # The "story" element warns that the diagram shows a different run.
     assert "until “follow” is ticked" in cluster_page.text("[data-live=story]")
 
     cluster_page.click("[data-live=follow]")
@@ -182,13 +186,13 @@ def test_a_time_range_opens_as_a_run_in_the_viewer(cluster_page: Page) -> None:
     cluster_page.wait(lambda: cluster_page.find_all(dropped) or None, "a message is cut off")
 
     def freeze() -> bool:
+        # Each run in the viewer has one "branch" element.
         runs = len(cluster_page.find_all("[data-branch]"))
         cluster_page.click('[data-freeze="30"]')
         cluster_page.wait(lambda: len(cluster_page.find_all("[data-branch]")) > runs, "a new run")
         assert cluster_page.title.endswith("of the running cluster")
-        cluster_page.press_on_page(
-            "D"
-        )  # Only the part of the diagram around the position is drawn.
+        # Jump to the previous decision, as only that part of the diagram will be drawn.
+        cluster_page.press_on_page("D")
         cluster_page.wait_for_render()
         is_drawn = "frozen" in cluster_page.text("#spacetime")
         if not is_drawn:

@@ -12,6 +12,7 @@ from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
 from multipaxos.machines.pipelines import pack_transaction
 
+# The key-value state machine, wrapped to accept pipelines and transactions.
 MACHINE = PipelinedMachine(Dictionary()).of_version(8)
 
 
@@ -26,7 +27,7 @@ def test_each_64_kib_of_a_transaction_allows_about_150_appends_to_a_long_string(
     state = Map(text="x" * 2_000_000)
     commands = [("SET", "padding", "x" * 1024 * kibibytes), *[("APPEND", "text", "y")] * appends]
 
-    after, result = MACHINE.apply(state, pack_transaction({}, commands))
+    after, result = MACHINE.apply(state, pack_transaction(watched={}, commands=commands))
 
     assert (result == PIPELINE_TOO_COSTLY, after == state) == (is_refused, is_refused)
 
@@ -36,6 +37,6 @@ def test_a_short_transaction_may_visit_130_000_keys(scans: int, is_refused: bool
     state = Map({f"key:{number}": "" for number in range(13_000)})
     commands = [("DEL", "nothing"), *[("KEYS", "*")] * scans]
 
-    _, result = MACHINE.apply(state, pack_transaction({}, commands))
+    _, result = MACHINE.apply(state, pack_transaction(watched={}, commands=commands))
 
     assert (result == PIPELINE_TOO_COSTLY) == is_refused

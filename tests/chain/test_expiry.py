@@ -2,8 +2,8 @@
 Tests Redis's expiry commands, which here use a replicated clock in microseconds.
 
 ``at`` sets that clock, ``dated`` adds the receiving server's Unix time to a command, ``bounded``
-adds a size limit, ``refusal`` returns a validation error, and ``ends`` lists expiry times. The
-register is a state machine that also has one value without a key.
+adds a size limit, ``refusal`` returns a validation error, and ``ends`` lists expiry times.
+``Dictionary`` is the key-value state machine. ``Register`` also has one value without a key.
 
 Three commands are our own. ``TIE k a v`` makes k, if its value is v, expire with the lease key a.
 ``EXPIRED`` deletes keys that have expired. ``FINGERPRINT`` hashes keys for WATCH.
@@ -23,6 +23,7 @@ from multipaxos.machines.versions.definitions import with_durations
 
 SECOND = 1_000_000
 NOW = 100 * SECOND
+# The Lua scripts of redis-py's lock.
 RELEASE_SHA = "c3f8721cbb97f72bc19e972846bd7aaf91901658"
 EXTEND_SHA = "f335028e570b0f7f958d558097d9857b8dd9b09b"
 REACQUIRE_SHA = "86adac77e1e4eac7090cbbe12386ad98a2b4124c"
@@ -91,6 +92,7 @@ ATTACHED_KEY = {"k": ("v", ATTACHED, "a")}
         (EXPIRING, "PTTL k", EXPIRING, 10_000),
         (NO_TTL, "TTL k", NO_TTL, -1),
         (EXPIRED, "PTTL k", EXPIRED, -2),
+        # The extra argument is the current Unix time in milliseconds.
         (EXPIRING, "EXPIRETIME k 5000", EXPIRING, 15),
         (EXPIRING, "PEXPIRETIME k 5000", EXPIRING, 15_000),
         (EXPIRED, "EXPIRED k k x", {}, 1),
@@ -318,7 +320,7 @@ def test_flushdb_revokes_held_locks_and_deletes_all_other_keys() -> None:
             "lock": with_ttl(held_lock, 10),
             "tied": (held_lock, ATTACHED, "a"),
             "shared": "its record",
-            "shared#readers/1": with_ttl(held_lock, 10),
+            "shared#readers/1": with_ttl(held_lock, 10),  # A read lock on "shared".
             "expired": with_ttl(held_lock, 0),
             "orphan": (held_lock, ATTACHED, "gone"),
             "endless": held_lock,

@@ -48,7 +48,9 @@ def test_mutated_records_are_parsed_as_in_version_5() -> None:
 
 @given(st.text())
 def test_the_client_writes_lock_records_in_the_released_format(name: str) -> None:
-    record = format_lease_value(name, 17.5, "5f")
+    acquired_at = 17.5
+    acquisition_id = "5f"
+    record = format_lease_value(name, acquired_at, acquisition_id)
 
     assert record == json.dumps({"holder": name, "since": "17", "hold": "5f"}, ensure_ascii=False)
     assert parse_holder(lock_records.mark_lost(record)) == name

@@ -45,5 +45,5 @@ def test_an_unmerged_lease_counts_no_renewals(bid: str | None) -> None:
 
 
 def test_the_newer_half_of_the_history_is_not_merged() -> None:
-    assert unmerged_max(1_000) == 500
-    assert unmerged_max(1) == 0
+    assert unmerged_max(history_max=1_000) == 500
+    assert unmerged_max(history_max=1) == 0

@@ -95,6 +95,7 @@ def test_equal_bytes_are_one_value_in_whatever_form_they_came(data: bytes) -> No
 
 @given(BYTE_STRINGS)
 def test_a_value_that_fitted_with_escapes_also_fits_as_base64(data: bytes) -> None:
+    # Older releases escaped all binary values, and what they accepted must still fit.
     assert legacy_value_size(value_from_bytes(data)) <= json_string_bytes(escapes.text_of(data))
 
 

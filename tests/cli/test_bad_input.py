@@ -99,6 +99,7 @@ def test_help_lists_all_commands() -> None:
             ["server", "A", "--without", "luck"],
             'no strategy "luck". You can leave out: pipelining',
         ),
+        # "rejoin" lets a server without saved state vote again safely.
         (["server", "A", "--without", "rejoin"], "'rejoin' cannot be left out"),
         (["server", "A", "--storage", "paper"], "'paper' is not one of"),
         (["server", "A", "--data", __file__], "is a file"),
@@ -186,6 +187,7 @@ def test_an_error_does_not_capitalize_a_file_name(
     ],
 )
 def test_an_error_does_not_capitalize_a_class_name(name: str, expected_error: str) -> None:
+    # --state names the class of the state machine.
     result = run("server", "A", "--state", name)
 
     assert result.output.splitlines()[-1] == expected_error
@@ -331,6 +333,7 @@ def test_a_chosen_value_is_reported_even_if_printing_fails(
         connection, _ = server.accept()
         with connection:
             assert connection.recv(1000)
+            # The last reply says that the write was committed in link 5, with the result true.
             connection.sendall(b":5\r\n+OK\r\n*2\r\n:5\r\n$4\r\ntrue\r\n")
             _, error = process.communicate(timeout=30)
 

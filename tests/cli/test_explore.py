@@ -62,7 +62,7 @@ def test_a_violation_is_reported_drawn_and_saved(tmp_path: Path) -> None:
     assert next(iter(read_trace(path))).fields["about"] != header.fields["about"]
 
 
-def test_the_diagram_shows_two_servers_resolving_different_values() -> None:
+def test_the_diagram_shows_two_servers_learning_different_values() -> None:
     """The model checks learners separately, but the diagram includes them."""
     result = explore("--bug", "resolved-at-once", "--servers", "3")
 
@@ -120,6 +120,7 @@ def test_a_chain_without_bounds_is_explored_in_parts() -> None:
 
 @pytest.mark.slow
 def test_a_violation_in_the_chain_model_is_drawn() -> None:
+    # With this bug, a master counts its lease from when it learns of its election.
     result = explore("--bug", "lease-from-learning")
 
     assert result.exit_code == 1
@@ -130,6 +131,7 @@ def test_a_violation_in_the_chain_model_is_drawn() -> None:
 
 def test_the_diagram_has_as_many_steps_as_the_verdict() -> None:
     """Messages to learners count as part of the last step."""
+    # With this bug, a proposer reuses its proposal numbers after a restart.
     result = explore("--bug", "forgotten-numbers")
 
     assert "after 11 steps" in result.stdout

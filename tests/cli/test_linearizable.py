@@ -41,6 +41,7 @@ def test_a_violation_gives_no(tmp_path: Path) -> None:
     result = check_history(tmp_path / "history.edn", WRITE_EVENTS + READ_EVENTS % 2)
 
     assert result.exit_code == 1
+    # "1/2" names the read: its process, and the position of its invocation in the history.
     assert result.output.startswith('no: 1/2 GET -> "2"')
     assert "nobody ever wrote that" in result.output
 

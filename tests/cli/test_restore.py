@@ -2,9 +2,8 @@
 Tests the checks that ``multipaxos restore`` makes before any server runs.
 
 The command puts a backup into one server's state directory, and the cluster then starts a new chain
-from it. The new chain replaces the old chain and stops its servers, unless ``--copy`` is given. So
-the command first probes the former servers, listed in ``cluster.former``. They reply with a
-``RemovalNotice``, which names their chain and its members' incarnation ids (``births``).
+from it. The new chain replaces the old chain and stops its servers, unless ``--copy`` asks for an
+independent clone. So the command first probes the former servers, listed in ``cluster.former``.
 """
 
 import os
@@ -153,7 +152,8 @@ def test_an_unreadable_list_of_former_servers_is_refused(config: Path, tmp_path:
 def test_a_users_file_older_than_the_backup_is_refused(
     config: Path, tmp_path: Path, users_version: int, options: str, code: int
 ) -> None:
-    """The new chain takes its users from the file. The backup records users version 7."""
+    """The new chain takes its users from the file, whose version stamp is a timestamp."""
+    # The backup's replicated settings ("rules") record version 7 of the users file.
     rules_with_users = b'"rules":{"users_number":7,"users_digest":1,'
     content = make_backup(SMALL_STATE).replace(b'"rules":{', rules_with_users)
     *lines, _ = content.splitlines(keepends=True)
@@ -172,6 +172,8 @@ def test_a_users_file_older_than_the_backup_is_refused(
     assert ("a removed user could return" in result.output) == bool(code)
 
 
+# A probed server replies with its chain, that chain's predecessor ("succeeds"), its position,
+# and the members' incarnation ids ("births").
 REPLY_WITH_QUORUM = RemovalNotice(
     cluster="main", chain="old", succeeds="", link=5, births=("a", "b", "c")
 )

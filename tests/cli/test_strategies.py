@@ -1,11 +1,9 @@
 """
 Tests that ``--with`` and ``--without`` work the same in every command that runs servers.
 
-They add and remove strategies: the mixins that make up the protocol. Lowercase names, such as
-``thrifty``, ``replay`` and ``express``, are built-in strategies, and ``module:Class`` is a user's.
-``--plain`` leaves out the optimizations. Among the test strategies, ``Favourite`` and ``Backwards``
-change which server proposes, ``Elective`` needs a master, ``Hoarder`` keeps an object that cannot
-be copied, and ``Gambling`` makes random decisions.
+They add and remove strategies: the mixins that make up the protocol. Lowercase names are built-in
+strategies, such as ``thrifty`` (send only to a quorum) and ``replay`` (catch up from recent links).
+``module:Class`` is a user's strategy. ``--plain`` leaves out the optimizations.
 
 ``simulate`` runs a cluster under random faults (a campaign is many runs), ``explore`` is the model
 checker, ``conform`` checks a trace, and ``lab`` shows a run as a web page.
@@ -23,6 +21,8 @@ from multipaxos.cli import main
 from multipaxos.composition import dependencies_of, strategy_names
 from multipaxos.instruments.simulation.nemesis.swarm import random_swarm_config
 
+# In this module, Favourite and Backwards change which server proposes, Elective needs a master,
+# Hoarder keeps an object that cannot be copied, and Gambling makes random decisions.
 CUSTOM_MODULE = "tests.strategies.own"
 STRATEGY_SOURCE = '''\
 """A strategy of my own."""
@@ -92,6 +92,8 @@ def test_a_simulation_is_repeated_with_its_strategies(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_campaign_keeps_the_dependencies_of_an_added_strategy() -> None:
+    # "fixed-order" picks the master without elections. It needs "forwarding" of requests to the
+    # master, but not local "reads".
     campaign = ("--runs", "24", "--seconds", "1", "--jobs", "1", "--seed", "1")
 
     result = run("simulate", *campaign, "--with", "fixed-order")
@@ -102,6 +104,7 @@ def test_a_campaign_keeps_the_dependencies_of_an_added_strategy() -> None:
 
 
 def test_swarm_configs_keep_the_dependencies_of_an_added_strategy() -> None:
+    # In swarm testing, each run leaves out random strategies. "express" is the fast path.
     strategies = strategy_names(master=True, extra=("fixed-order",))
     configs = [random_swarm_config(number, "ABC", strategies) for number in range(100)]
 
@@ -143,6 +146,7 @@ def test_the_lab_runs_a_script_with_an_added_strategy(
 ) -> None:
     use_fake_static_files(monkeypatch)
     script, page = tmp_path / "mine.txt", tmp_path / "run.html"
+    # The last line of this simulator script checks which link A has reached.
     script.write_text("# Mine\nservers A B C\npropose A x\nexpect at A 1\n", encoding="utf-8")
 
     result = run("lab", "--script", script, "--save", page, "--with", f"{CUSTOM_MODULE}:Favourite")

@@ -1,10 +1,10 @@
 """
 Tests the chain record: a file in which clients remember that a cluster's chain was replaced.
 
-A restore or a forced recovery starts a successor chain. A client that has seen the successor must
-refuse servers of the old chain, even after a restart. ``adopt_chain`` returns whether the client
-accepts a server's chain. An operator can also put a record beside the configuration, as
-``cluster.chain``, or with server addresses as ``cluster.chains``.
+A restore from backup, or a forced recovery after quorum loss, starts a successor chain. A client
+that has seen it must refuse servers of the old chain, even after a restart. ``adopt_chain`` returns
+whether the client accepts a server that has reached *link* on a chain. An operator can also put a
+record beside the configuration, as ``cluster.chain``, or with addresses as ``cluster.chains``.
 """
 
 from hashlib import sha256
@@ -56,7 +56,7 @@ def test_a_later_client_refuses_all_earlier_chains_but_no_other() -> None:
 
 
 def test_a_restore_drill_does_not_affect_clients_of_another_configuration(tmp_path: Path) -> None:
-    """A practice restore without ``--copy`` creates a successor of the production chain."""
+    """A practice restore that is not declared a clone creates a successor of production's chain."""
     drill = tmp_path / "drill.toml"
     start_client(drill).adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
 
@@ -184,7 +184,7 @@ def test_a_legacy_record_is_obeyed_and_the_error_names_its_file(home: Path, tmp_
 def test_a_damaged_record_gets_one_warning(
     home: Path, text: str | None, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A proxy reads the record every second."""
+    """Our Redis proxy reads the record every second."""
     start_client().adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
     (path,) = home.rglob("*.chains")
     path.unlink()

@@ -3,7 +3,8 @@ Tests how a client discovers the cluster's members, and how it changes them safe
 
 ``Value`` is the blocking client. The charter is the membership and the replicated settings (rules);
 ``since`` is the link of its last change. A member's ``birth`` is its incarnation id, which is empty
-until it votes. A restore or a forced recovery replaces the chain by a successor chain.
+until it votes. A restore from backup, or a forced recovery after quorum loss, starts a new chain
+that ``succeeds`` the old one. ``Chosen`` is the outcome of a committed write.
 """
 
 from collections.abc import Iterator
@@ -154,7 +155,7 @@ def test_client_follows_later_chains_of_the_same_origin(
 
 
 def test_links_of_a_refused_chain_do_not_advance_the_progress() -> None:
-    """A request that claims too late a link could be applied twice."""
+    """A request carries the link that its client has seen. If too high, it may be applied twice."""
     harness = Harness()
     harness.clock.time += FIRST_DISCOVERY_SECONDS
     harness.set("x")
@@ -202,6 +203,7 @@ def test_members_and_rules_can_be_read_and_changed(value: Value) -> None:
     value.replace_member("c", "e", peer="e:9", client="e:4")
     assert [(m.uid, m.replaces) for m in value.members()][-1] == ("e", "c")
 
+    # This setting limits the client sessions that servers keep to deduplicate retries.
     assert value.rules()["sessions_max"] == 256
     value.set_rule("sessions_max", 300)
     assert value.rules()["sessions_max"] == 300
@@ -285,7 +287,8 @@ class ChangingMembershipServer:
     async def execute(self, command: Command) -> Outcome:
         """Refuse a change unless it is based on the membership of link 5."""
         self.commands.append(command)
-        is_late = command[3] != "5"
+        membership_version = command[3]
+        is_late = membership_version != "5"
         text = CONCURRENT_CHANGE_ERROR.format(5)
         return Chosen(link=6, result=Failure(text) if is_late else True)
 

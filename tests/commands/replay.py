@@ -37,6 +37,7 @@ def result_as_json(result: Any, version: int) -> Any:
 
 def replay(lines: Iterable[str]) -> Iterator[str]:
     """Yield a checksum for each link: of its digest, size, state, result and changes."""
+    # "dictionary" is the key-value state machine that executes Redis commands.
     newest_machine = find_machine("dictionary")
     snapshot = Snapshot(value=None)
     for number, line in enumerate(map(json.loads, lines)):
@@ -50,11 +51,13 @@ def replay(lines: Iterable[str]) -> Iterator[str]:
             )
             continue
         elapsed, *command = line
+        # An Update is a client request; `since` is the earliest link that could contain it.
         update = Update(request_id=RequestID("c", number), command=tuple(command), since=number)
         link = Updates(updates=(update,), passed=elapsed)
         effect = apply_link(snapshot, number, link, machine=newest_machine, sessions_max=9)
         after = effect.snapshot
         _, outcome = effect.outcomes[0]
+        # at() sets the state machine's clock.
         machine = newest_machine.of_version(after.charter.rules.machine_version).at(after.time)  # type: ignore[union-attr]
         changes = changes_of(applied_commands(effect), snapshot.value, machine)
         state = crc32(json.dumps(thaw(after.value), sort_keys=True).encode())

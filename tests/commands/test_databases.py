@@ -4,9 +4,8 @@ Redis databases 0 to 15: selection, scripts, expiry, the quota, upgrades and sto
 ``Dictionary`` is the state machine that executes Redis commands. It has had several databases since
 version 7. Pages are the nodes of the tree that stores a collection.
 
-``client.ask`` sends a command and returns the reply. ``set_rules`` presets the cluster's state and
-replicated settings. ``tally()`` returns a snapshot's state with its tracked size. ``TIE``,
-``MFILL`` and ``MPTTL`` are our own commands; ``TIE`` makes a key expire with a lease key.
+``set_rules`` presets the cluster's state and replicated settings. ``TIE``, ``MFILL`` and ``MPTTL``
+are our own commands; ``TIE key lease value`` makes a key with that value expire with another key.
 """
 
 from random import Random
@@ -40,6 +39,7 @@ from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot
 
 PAGE_SIZED_ELEMENTS = [letter * 3000 for letter in "abcde"]
 """Each of these elements fills a page."""
+# A held lock of our client library: its owner, and the id of this acquisition.
 HELD_LOCK_VALUE = '{"holder": "ann", "hold": "5f"}'
 
 
@@ -68,7 +68,8 @@ def converged_state(cluster: Cluster) -> Any:
     assert all(
         (snapshot.value, snapshot.digest) == (first.value, first.digest) for snapshot in others
     )
-    assert first.tally() == measure_state(first.value)
+    state_with_tracked_size = first.tally()
+    assert state_with_tracked_size == measure_state(first.value)
     return first.value
 
 
@@ -165,6 +166,7 @@ def test_a_watcher_sees_only_its_database(
     writer = connect_to_database(cluster, 0)
     writer.ask("MSET", *range(60))
     for watcher, key_filter in zip(watchers, ([], ["k"]), strict=True):
+        # Subscribe to the changes after the last decided link, as with etcd's watch.
         watcher.ask(
             "MULTIPAXOS",
             "WATCH",
@@ -173,6 +175,7 @@ def test_a_watcher_sees_only_its_database(
             *key_filter,
         )
 
+    # SET with one argument writes a special value that has no key.
     send_pipeline(writer, "SET k 0; SELECT 2; SET k 2; SELECT 1; SET k 1; FLUSHDB; SET bare")
 
     # Skip the reply to SELECT, and the heartbeats.
@@ -238,7 +241,7 @@ def test_flushdb_leaves_the_expiries_and_locks_of_other_databases(cluster: Clust
 
 
 def test_databases_share_the_quota_and_its_reserve() -> None:
-    """A full cache stops producers in other databases, but consumers may still use the reserve."""
+    """A full cache stops producers in other databases. Consumers may exceed the quota a little."""
     cluster = Cluster(has_master=False, uids="A")
     cluster.set_rules(quota_mib=1)
     cache = connect_to_database(cluster, 1)
@@ -254,6 +257,7 @@ def test_databases_share_the_quota_and_its_reserve() -> None:
 
 def test_a_collection_too_large_to_move_stays_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     state, _ = Dictionary().apply(Map(), ("RPUSH", "list", *PAGE_SIZED_ELEMENTS))
+    # The cost is a command's estimated CPU time.
     monkeypatch.setattr(cost.CostMeter, "cost_max", 2 * cost.PAGE_COST)
     monkeypatch.setattr(cost.CostMeter, "_next_check_cost", 0)
 
@@ -263,7 +267,7 @@ def test_a_collection_too_large_to_move_stays_whole(monkeypatch: pytest.MonkeyPa
 
 
 def test_mfill_sets_only_missing_keys_and_mpttl_returns_all_ttls(cluster: Cluster) -> None:
-    """A migration relies on MFILL never overwriting a key."""
+    """Importing data from Redis relies on MFILL never overwriting a key."""
     client = connect_to_database(cluster, 1)
 
     replies = send_pipeline(
@@ -308,7 +312,7 @@ def test_a_server_without_state_answers_select_only_once_it_knows_the_version(ve
     """Without the version, the server cannot know whether commands may carry a database."""
     cluster = Cluster(has_master=False, version=version)
     cluster.set_rules(Map(k="1"))
-    cluster.restart("C", None)
+    cluster.restart("C", None)  # With an empty disk.
 
     replies = send_pipeline(cluster.connect("C"), "MULTI; SELECT 1; DEL k; EXEC")
 
@@ -322,6 +326,7 @@ def test_a_server_without_state_answers_select_only_once_it_knows_the_version(ve
 def test_a_server_that_missed_the_upgrade_catches_up_instead_of_refusing_select() -> None:
     cluster = Cluster(has_master=False, version=6)
     cluster.cut_off = {"C"}
+    # Finish the upgrade, on condition that the configuration last changed at link 0.
     send_pipeline(cluster.connect("A"), "MULTIPAXOS RULES SET 0 machine_version 7")
     cluster.cut_off = set()
 
@@ -357,7 +362,9 @@ def test_the_named_keys_and_their_pages_are_all_that_must_be_saved() -> None:
     for _ in range(300):
         request = pack([random_write(rng) for _ in range(rng.randint(1, 4))], reads=False)
 
-        after, _, _, _ = apply_within_quota(0, machine, before, request, 0)
+        after, _, _, _ = apply_within_quota(
+            quota_mib=0, machine=machine, before=before, command=request, time=0
+        )
 
         saved = StateBuilder(before.state)
         current_entries = dict(flatten_databases(after.state).items())

@@ -11,7 +11,7 @@ from multipaxos.machines.texts.sizes import LEGACY_JSON_BYTES_MAX, REPLY_TOO_LON
 
 
 def test_a_member_has_a_lower_limit_than_a_value() -> None:
-    """Members are also stored in the branch nodes of a collection's tree."""
+    """Set members are also stored in the branch nodes of a collection's tree."""
     large = b"x" * (data_types.ELEMENT_BYTES_MAX + 1)
 
     pushed, added = replies_to((b"RPUSH", b"list", large), (b"SADD", b"set", large))
@@ -55,6 +55,7 @@ def test_sorted_in_chunks_equals_sorted() -> None:
 
 def test_a_long_string_is_base64_encoded_only_if_it_needs_many_escapes() -> None:
     """JSON escapes would make the string up to six times as long."""
+    # Older releases limited a stored string to this size.
     plain, escaped = (byte * (LEGACY_JSON_BYTES_MAX // 5) for byte in (b"x", b"\x1f"))
 
     values = [*map(compact_value_of, (plain, escaped))]

@@ -67,6 +67,7 @@ def test_an_option_with_a_unicode_lookalike_is_refused_since_version_8() -> None
         "COMMAND LIST",
         "COMMAND LIST FILTERBY PATTERN a",
         "MULTIPAXOS STALE STRLEN a",
+        # Our own commands: a read without consensus, and a subscription to changes.
         "MULTIPAXOS WATCH 0 0 PREFIX a",
     ],
 )
@@ -86,6 +87,7 @@ def test_a_command_name_with_a_unicode_lookalike_is_refused(line: str) -> None:
     assert in_script.startswith("ERR")
 
 
+# The command is sent as plain Redis, or with a request id for deduplicating retries.
 @pytest.mark.parametrize("path", ["alone", "with an id"])
 @pytest.mark.parametrize(
     "line, reply",

@@ -3,7 +3,7 @@ Defect 5 of the original: a master extended its lease as soon as it requested th
 
 "The original" is the example program of "Understanding Paxos", on which this project is based.
 ``trusting()`` lists the servers that consider their own master lease valid. A master does so for
-``held_lease_seconds``.
+``held_lease_seconds``, and renews the lease by proposing another ``NewMaster`` link.
 """
 
 import pytest
@@ -17,7 +17,8 @@ from multipaxos.composition import compose
 @pytest.mark.parametrize("seed", range(3))
 def test_asking_for_a_renewal_extends_no_lease(seed: int) -> None:
     """The original restarted its lease timer even without a reply, and had two masters for 9 s."""
-    cluster = RecordingCluster(seed=seed, replica_class=compose(WITH_MASTER))
+    replica_class = compose(WITH_MASTER)  # Combines the protocol's mixins.
+    cluster = RecordingCluster(seed=seed, replica_class=replica_class)
     cluster.start()
     old_master = cluster.wait_for_master()
     others = [uid for uid in cluster.uids if uid != old_master.uid]

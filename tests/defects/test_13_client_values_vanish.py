@@ -77,7 +77,7 @@ def test_no_concurrent_write_is_lost(strategies: tuple[str, ...], seed: int) -> 
 
 
 def test_a_value_that_lost_its_link_goes_into_the_next() -> None:
-    cluster = RecordingCluster(manual=True)
+    cluster = RecordingCluster(manual=True)  # The test delivers each message.
     cluster.start()
     first = cluster.submit_write("A", "x")
     cluster.deliver("A->B", Prepare)
@@ -91,7 +91,7 @@ def test_a_value_that_lost_its_link_goes_into_the_next() -> None:
     cluster.end_manual_delivery()
     cluster.wait_for(*cluster.unanswered)
 
-    assert isinstance(adopted, Updates)
+    assert isinstance(adopted, Updates)  # A batch of client requests.
     assert adopted.updates[0].request_id == first.request_id
     assert (chosen_link(first), chosen_link(second)) == (1, 2)
     assert cluster.written_values("A") == ["x", "z"]
@@ -131,6 +131,7 @@ def test_a_client_is_answered_by_a_catch_up_too() -> None:
     assert cluster.written_values("A") == ["z"]
     assert not call.answered
 
+    # C reports that it is still at link 1, and has been a voter since link 0.
     cluster.deliver_forged("C->A", Sync(votes_from=0), instance=1)
     cluster.deliver("A->C", CatchUp)
 
@@ -186,6 +187,7 @@ def test_a_retry_through_another_server_is_applied_once() -> None:
 
 def test_a_request_that_waited_through_session_evictions_is_applied_once() -> None:
     """The server has seen every link since the request came, so it knows that none contains it."""
+    # Servers deduplicate retries by client sessions, and evict the oldest.
     settings = Settings(sessions_max=4, queue_max=3)
     cluster = RecordingCluster(replica_class=compose(WITH_MASTER), settings=settings)
     cluster.start()

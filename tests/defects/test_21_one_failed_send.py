@@ -2,7 +2,7 @@
 Defect 21 of the original: one failed send stopped a server's timers permanently.
 
 "The original" is the example program of "Understanding Paxos", on which this project is based. An
-``Update`` is a client's request.
+``Update`` is a client's request, and its ``since`` is the earliest link that could contain it.
 """
 
 from typing import Any
@@ -23,7 +23,7 @@ CONFIG = built_in_config(3, cluster=CLUSTER)
 
 
 def closed_messenger(uid: PeerID) -> PeerMessenger:
-    """Return the real messenger of *uid*, whose socket is closed: every send fails."""
+    """Return the real peer transport of *uid*, whose socket is closed: every send fails."""
     return PeerMessenger(CONFIG, uid, lambda _: None, lambda *_: None)
 
 
@@ -51,6 +51,7 @@ def test_timers_outlive_failed_sends() -> None:
     cluster.run_for(30.5)
 
     assert cluster.times_fired("A", Timer.RETRANSMIT, since=0) == 30
+    # SYNC is the periodic report of a server's position in the chain.
     assert cluster.times_fired("B", Timer.SYNC, since=0) == 3
     assert cluster.messengers["A"].refused[DropReason.UNREACHABLE] >= 60
     assert call.outcome is None
@@ -65,7 +66,7 @@ def test_a_message_that_cannot_be_encoded_is_counted_not_raised() -> None:
     unencodable = Update(request_id=RequestID("c", 1), command=("SET", "\ud800"), since=1)
     envelope = Envelope(
         cluster=CLUSTER,
-        chain_id=FOUNDED_CHAIN,
+        chain_id=FOUNDED_CHAIN,  # The id of the simulated cluster's chain.
         instance=1,
         sender="A",
         receiver="B",

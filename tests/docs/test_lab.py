@@ -27,7 +27,7 @@ PAGE = "docs/reference/lab.md"
 NAME = re.compile(r"``(\w+)``")
 SIGNIFICANT_EVENT_KINDS = {
     "accepted",
-    "accepted early",
+    "accepted early",  # A vote on a later link, with pipelining.
     "refused",
     "learned",
     "returned",
@@ -39,6 +39,8 @@ SIGNIFICANT_EVENT_KINDS = {
 @pytest.fixture(scope="module")
 def run() -> RunJson:
     """Return a run in which every field is filled: an injected bug violates an invariant."""
+    # "own-value" makes proposers ignore reported values, and "cruel" is the highest fault level.
+    # The script command "show" prints each server's state.
     script = Simulation(bug="own-value", faults="cruel", rate=4.0, seed=42).script
     return script_run_to_json(run_script(f"{script}show\n"))
 
@@ -64,6 +66,7 @@ def test_every_field_of_a_run_is_described(run: RunJson) -> None:
     assert documented_fields().keys() == run.keys()
 
 
+# "marks" maps each script command to its position among the events.
 @pytest.mark.parametrize(
     "field", ["messages", "marks", "decisions", "proposals", "violations", "invariants"]
 )

@@ -14,6 +14,7 @@ from unittest.mock import patch
 from multipaxos.instruments.example import example_folder
 
 PROTOCOL_MODULES = ("replicated_value", "resolution_strategy", "sync_strategy", "master_strategy")
+# These modules build a key-value store on the protocol, in three lessons.
 STORE_MODULES = ("messages", "running", "step1_commands", "step2_retries", "step3_reads")
 
 

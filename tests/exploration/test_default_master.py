@@ -6,7 +6,8 @@ is the distinguished learner.
 
 The bounds limit a run: *firings* counts timeouts, and *elected* starts it with a master. *swaps*
 counts conditional writes, and *slow* the servers that apply links in the background. A result's
-*missing* lists the expected situations that no run reached.
+*missing* lists the expected situations that no run reached. *state* selects the state machine: a
+single "register", or a key-value "dictionary".
 """
 
 from collections.abc import Mapping
@@ -67,7 +68,8 @@ def test_a_local_read_is_safe_during_a_lease_renewal() -> None:
         result = explore(chain_case(bounds, state="dictionary").model)
 
     assert (result.complete, result.violation, result.missing) == (True, None, ())
-    assert any(call.args[2] == frozenset() for call in is_read_unaffected.call_args_list)
+    changed_keys_by_call = [call.args[2] for call in is_read_unaffected.call_args_list]
+    assert frozenset() in changed_keys_by_call
 
 
 def test_a_heartbeat_lease_renewal_is_safe_with_a_competing_proposer() -> None:
@@ -128,4 +130,5 @@ def test_a_bug_in_the_fast_path_is_found() -> None:
         result = explore(chain_case(ELECTED_BOUNDS).model)
 
     assert result.violation is not None
+    # Invariant number 8: state is durable before any message reveals it.
     assert result.violation.name == "I8 SavedBeforeSent"

@@ -45,7 +45,8 @@ from multipaxos.machines.pipelines import pack, pack_conditional, pack_script_ef
 from multipaxos.machines.state_machine import Command, CommandFailedError, Failure
 from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
-MACHINE = find_machine("dictionary")
+MACHINE = find_machine("dictionary")  # The key-value state machine.
+# Leave out the commands that the client connection handles itself.
 MACHINE_COMMANDS = [name for name in COMMANDS if name not in COMMAND_TABLE]
 SETUP: list[RawCommand] = [*SETUP_COMMANDS, (b"MSET", b"a", b"1", b"b", b"2")]
 UNRELATED_WRITE: RawCommand = (b"SETNX", b"innocent", b"1")
@@ -144,6 +145,7 @@ def _apply_in_link(*commands: Command, version: int = NEWEST_VERSION) -> tuple[S
     rules = Rules(sessions_max=9, machine_version=version, quota_mib=1)
     before = Snapshot(value=MACHINE.initial(), charter=Charter(members=(), rules=rules, since=0))
     updates = [
+        # An Update is a client request; `since` is the earliest link that could contain it.
         Update(request_id=RequestID(f"c{number}", 1), command=command, since=1)
         for number, command in enumerate(commands)
     ]
@@ -215,7 +217,13 @@ def test_a_bug_in_a_custom_machine_is_not_an_internal_error(
     monkeypatch.setattr(machine.commands["INCR"], "function", _failing_function(InjectedError))
 
     with pytest.raises(InjectedError):
-        apply_within_quota(0, machine, Snapshot(value=machine.initial()).tally(), ("INCR", "n"), 0)
+        apply_within_quota(
+            quota_mib=0,
+            machine=machine,
+            before=Snapshot(value=machine.initial()).tally(),
+            command=("INCR", "n"),
+            time=0,
+        )
 
 
 def test_reraise_bugs_propagates_the_exception(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -230,13 +238,14 @@ def test_a_bug_in_a_commands_delay_or_notification_hook_stops_no_server(
     monkeypatch: pytest.MonkeyPatch, internal_errors: list[Exception]
 ) -> None:
     state = MACHINE.initial()
+    # ACQUIRE is our own command for taking a lock.
     command = ("ACQUIRE", "a", "q", "q/x:1", "mine", "5000")
     after, _ = MACHINE.apply(state, command)
     changes = MACHINE.changes(state, after, command)
     for field in ("may_delay", "notifications"):
         monkeypatch.setattr(COMMANDS["ACQUIRE"], field, _failing_function(InjectedError))
 
-    assert not MACHINE.can_wait(state, command)
+    assert not MACHINE.can_wait(state, command)  # Calls the may_delay hook.
     assert MACHINE.changes(state, after, command) == changes != ()
     assert [*map(type, internal_errors)] == [InjectedError] * 2
     internal_errors.clear()
@@ -263,6 +272,7 @@ def test_a_scripts_writes_survive_a_bug_in_the_fast_path_of_their_replay(
     expected, _ = _apply_in_link(effects)
 
     def flush_unless_shared(tree: Any, *arguments: Any) -> Any:
+        # On the fast path, consecutive writes keep a collection's tree open.
         if tree._keyspace.open_trees is not None:  # noqa: SLF001 - it has no public name
             raise InjectedError
         return flush(tree, *arguments)

@@ -1,4 +1,8 @@
-"""Which results the invariant checkers allow in a session, the cache that answers retries."""
+"""
+Tests the invariant check on a client session, which caches a result to answer retries.
+
+A session may replace an oversized result by the error RESULT_TOO_LARGE.
+"""
 
 from multipaxos.instruments.invariants.results import may_be_cached_as
 from multipaxos.machines.requests import RESULT_CHARACTERS_MAX

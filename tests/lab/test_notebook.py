@@ -59,7 +59,7 @@ def test_numbers_are_written_exactly() -> None:
     assert simulation.script.splitlines()[3:] == [
         "set lease_seconds 2",
         "faults none 1.23456789s",
-        "clients 2 0.015625 1.23456789s",
+        "clients 2 0.015625 1.23456789s",  # Count, requests per second, duration.
         "advance 1.23456789s",
     ]
 
@@ -71,7 +71,7 @@ def test_settings_strategies_and_commands_appear_in_the_script() -> None:
         extra=["thrifty"],
         without=["brevity"],
         settings={"retransmit_seconds": 0.25},
-        commands=["crash B", "show"],
+        commands=["crash B", "show"],  # "show" prints each server's state.
     )
 
     assert simulation.script.splitlines() == [
@@ -103,6 +103,7 @@ def test_settings_strategies_and_commands_appear_in_the_script() -> None:
         (lambda: Simulation(rate=0), "requests a second"),
         (lambda: Simulation(settings={"no_such": 1.0}), "no_such"),
         (lambda: Simulation(rate=1e4), "requests a second"),
+        # "The lab" is the browser UI that displays a run.
         (lambda: Simulation(faults="rough", seconds=600), "too long for the lab"),
     ],
 )
@@ -126,6 +127,7 @@ def test_invalid_arguments_give_a_clear_error(
         ({"master": "yes"}, "master must be True or False, not 'yes'"),
         ({"faults": None}, "faults must be a level by name, not None"),
         ({"bug": 7}, "bug must be a name, not 7"),
+        # "sync" is the catch-up strategy.
         ({"without": "sync"}, r"without must be a list of names, as in \[\"sync\"\], not 'sync'"),
         ({"without": None}, "without must be a list of names"),
         ({"without": [7]}, "without must be a list of names"),

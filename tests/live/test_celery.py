@@ -1,9 +1,9 @@
 """
 Tests of Celery with real multipaxos servers as its Redis broker (see docs/celery.md).
 
-Celery connects through our proxy, or through the adapter ``celery_multipaxos``. The adapter extends
-Celery's Sentinel transport, and keeps a fetched task in the list "taken" until it is recorded as
-unacknowledged.
+Celery connects through our Redis proxy, which hides failovers, or through ``celery_multipaxos``.
+That adapter extends Celery's Sentinel transport, and keeps a fetched task in the list "taken" until
+it is recorded as unacknowledged.
 
 The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
 """
@@ -28,6 +28,7 @@ from multipaxos.instruments.cli import processes
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
+# QUICK_RESTORE holds Celery's options for redelivering unacknowledged tasks.
 FAILOVER_PROGRAM = """
 import pathlib
 from multipaxos.instruments.cli import processes
@@ -130,11 +131,12 @@ def test_the_adapter_retries_storing_a_result_while_over_quota(
     port: int, store: redis.Redis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An error would make the worker run the task again."""
-    # Writes to unrecognized keys may use half of the 64 MiB reserve above the quota. Exceed that.
+    # Workers may exceed the storage quota by 64 MiB, and writes to keys of no known job queue by
+    # half of that. Go beyond that half.
     for _ in range(34):
         store.rpush("large", "x" * 2**20)
     with multipaxos.connect(f"127.0.0.1:{port}") as admin:
-        admin.set_rule("quota_mib", 1)
+        admin.set_rule("quota_mib", 1)  # A cluster-wide setting.
     freed: list[object] = []
     fake_time = SimpleNamespace(sleep=lambda _: freed.append(store.delete("large")))
     monkeypatch.setattr(celery_multipaxos, "time", fake_time)

@@ -161,10 +161,13 @@ def _assert_all_in_history(cluster: LiveCluster, acknowledged: list[tuple[int, s
     content_by_link: dict[int, object] = {}
     for uid in UIDS:
         for link in cluster.history(uid):
-            assert content_by_link.setdefault(link.number, link.holds) == link.holds, link.number
+            link_content = link.holds
+            assert content_by_link.setdefault(link.number, link_content) == link_content, (
+                link.number
+            )
     for number, content in content_by_link.items():
         assert isinstance(content, dict)
-        for update in content.get("updates", ()):
+        for update in content.get("updates", ()):  # The client requests in this link.
             if update["command"][0] == "SET":
                 links_by_value.setdefault(update["command"][1], []).append(number)
     for number, value in acknowledged:

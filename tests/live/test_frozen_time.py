@@ -13,6 +13,7 @@ import pytest
 
 pytestmark = pytest.mark.live
 
+# ``watch.next(seconds)`` waits for the next change, and ``seconds_left`` returns a key's TTL.
 USER_TEST_SOURCE = """
 import asyncio, time
 import freezegun, pytest, time_machine

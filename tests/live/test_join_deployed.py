@@ -72,6 +72,7 @@ def test_the_ready_command_fails_until_bootstrap_and_while_a_voter_is_down(machi
         return f"{probe.process.wait()} {probe.printed}"
 
     first = machine.start("-c", COUNT_STARTS_PROGRAM, **local_variables)
+    # "Founded" means bootstrapped.
     poll_until(
         lambda: probe_readiness().startswith("1 Not ready: no server of a founded cluster answers")
     )
@@ -177,6 +178,7 @@ def test_a_deleted_state_is_saved_again_only_while_a_program_uses_it(machine, is
     directory = machine.folder / ".multipaxos"
     first = machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers)
     first.wait_for("count: 1")
+    # File locks in the directory show whether its server is running.
     (locks := ByteLocks(directory)).open()
     if not is_used:
         first.kill()
@@ -185,6 +187,7 @@ def test_a_deleted_state_is_saved_again_only_while_a_program_uses_it(machine, is
     poll_until(lambda: not locks.has_server())
     os.close(locks.descriptor)
 
+    # A server that loses its state file writes its state from memory to NAME.rescued.
     assert bool([*directory.glob("*.rescued")]) == is_used
     if not is_used:
         machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers).wait_for("count: 1")
@@ -247,6 +250,7 @@ print("written:", until_it_works(lambda: store.set("key", "value")))
 
 def test_a_client_fails_over_while_dns_is_down(machine):
     """The client has never connected to the server that it fails over to."""
+    # ``stale_get`` reads one server's local state, and reports which server answered.
     program = """
 from multipaxos.client.discovery.dns_cache import cached_host
 

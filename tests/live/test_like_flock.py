@@ -82,6 +82,7 @@ def terminal_scenario(
     return Scenario(script, expected_text, keystrokes, environments=(TERMINAL,), **options)
 
 
+# MULTIPAXOS_TOKEN is the lock's fencing token. $SECOND is the same wrapper with another lock.
 SCENARIOS = {
     "what the command inherits": Scenario(
         f"""

@@ -241,7 +241,7 @@ def test_each_kind_of_store_has_atomic_functions(tmp_path: Path, store_factory: 
         for key, text in 2 * [*texts.items()]:
             await maybe_await(add(key, text))
         await maybe_await(store.call("RPUSH", "[a]/list", "x"))
-        await maybe_await(store.set_rule("quota_mib", 1))
+        await maybe_await(store.set_rule("quota_mib", 1))  # A cluster-wide storage limit.
 
         for key, text, error_text in (("list", "", "WRONGTYPE"), ("big", "x" * 2**20, "quota")):
             with pytest.raises(CommandError, match=error_text):

@@ -86,7 +86,9 @@ with Lock(store, key="patched", lease_seconds=3600), Configuration(store, prefix
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    with running_quiet_cluster(tmp_path_factory.mktemp("recipes"), "dictionary") as cluster:
+    with running_quiet_cluster(
+        tmp_path_factory.mktemp("recipes"), state_machine="dictionary"
+    ) as cluster:
         yield cluster
 
 
@@ -128,6 +130,7 @@ def test_an_older_and_a_newer_library_never_hold_a_lock_together(
     store: Value, legacy_client: LegacyClient
 ) -> None:
     lock = Lock(store, key="job", lease_seconds=LONG_LEASE_SECONDS)
+    # The token is the lock's fencing token.
     assert legacy_client("lock.acquire(), lock.token") == (True, 1)
     assert not lock.acquire(timeout_seconds=0)
     assert lock.holder() == "old"
@@ -156,6 +159,7 @@ def test_an_unrenewed_legacy_lock_is_taken_only_after_older_lease_seconds(
     store: Value, legacy_client: LegacyClient
 ) -> None:
     legacy_client("(silent := Lock(store, key='silent', lease_seconds=0.1)).acquire()")
+    # Release 0.2 stores no lease duration, so older_lease_seconds says how long to assume.
     waiter = Lock(store, key="silent", lease_seconds=0.01, older_lease_seconds=inf)
     assert not waiter.acquire(timeout_seconds=0.3)
 
@@ -203,6 +207,7 @@ def test_scripts_keep_keys_attached_to_a_session_and_flushall_revokes_them(
         redis.Redis(port=cluster.config.servers["A"].client.port) as client,
         Session(store, lease_seconds=LONG_LEASE_SECONDS) as session,
     ):
+        # hold() creates a key that expires with the session, like an ephemeral znode.
         assert all(session.hold(f"tied/{number}") for number in range(20))
         session.renew()
 

@@ -132,6 +132,7 @@ def _force_new_cluster_refusal(cluster: LiveCluster) -> str:
             with pytest.raises(RefusedError) as refused:
                 connection.go_on_alone(chain, timeout_seconds=WAIT_SECONDS_MAX)
         reasons.append(str(refused.value))
+        # The refusal then mentions forced recovery after quorum loss.
         return "recovery" in reasons[-1]
 
     assert wait_until(has_probed_peers, seconds=WAIT_SECONDS_MAX), reasons[-1]

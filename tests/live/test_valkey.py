@@ -45,7 +45,9 @@ MIB = 2**20
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    with running_quiet_cluster(tmp_path_factory.mktemp("valkey"), "dictionary") as running:
+    with running_quiet_cluster(
+        tmp_path_factory.mktemp("valkey"), state_machine="dictionary"
+    ) as running:
         yield running
 
 
@@ -164,6 +166,7 @@ def test_keeper_replaces_a_valkey_that_dies(start_keeper: StartKeeper) -> None:
     keeper.client().set("a", "kept")
 
     keeper.signal_valkey(signal.SIGKILL)
+    # A term begins each time that the keeper becomes the primary.
     keeper.wait(lambda: keeper.metric("terms_total") == 2)
 
     assert keeper.client().get("a") == b"kept"
@@ -179,6 +182,7 @@ def test_death_of_each_server_breaks_no_connection(
     for number, uid in enumerate(UIDS, start=1):
         cluster.kill(uid)
         assert client.incr("count") == number
+        # "dictionary" is the key-value state machine.
         cluster.start(uid, options=["--state", "dictionary", "--quiet"])
         cluster.wait_until_serving(*UIDS)
 
@@ -427,6 +431,7 @@ def test_bad_start_names_its_cause(
     assert "apt install valkey-server" in without_valkey.stderr
 
     with connect(cluster.addresses) as store:
+        # The head key describes the Valkey's stored data.
         store.set(f"valkey/{valkey_name}/head", '{"format":2}')
     code, output = run_until_exit(start_keeper)
     assert (code, "has format 2, and this release knows only 1" in output) == (1, True)

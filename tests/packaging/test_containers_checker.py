@@ -22,6 +22,7 @@ def calls(*counts: int | None) -> list[Call]:
     """Return one writer's calls, which take two seconds each. None stands for a failed call."""
     writer = {"replica": "app-0", "address": "", "key": "k", "error": ""}
     return [
+        # `at` is when the call returned, and `count` is the counter's value in the reply.
         Call(**writer, number=number, began=2 * number - 2, at=2 * number, count=count)
         for number, count in enumerate(counts, start=1)
     ]

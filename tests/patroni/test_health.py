@@ -3,7 +3,8 @@ Tests of the warning in Patroni's log when our cluster cannot tolerate another f
 
 Patroni manages PostgreSQL failover, and uses the cluster as its configuration store. Each letter in
 a string such as "ABC" is the name (uid) of a server. A member list's ``rules`` are the cluster's
-replicated settings.
+replicated settings, ``since`` is the link of its last change, and ``succeeds`` names the previous
+chain, if any.
 """
 
 from dataclasses import replace
@@ -24,12 +25,12 @@ def make_member_list(voters: str, unresponsive: str, replacements: str) -> Membe
             replaces="C" if uid in replacements else None,
             peer=None,
             client=None,
-            link=7,
-            silent_seconds=None if uid in unresponsive else 0.5,
+            link=7,  # The member's position in the chain.
+            silent_seconds=None if uid in unresponsive else 0.5,  # Since its last reply.
         )
         for uid in voters + replacements
     )
-    rules = {"sessions_max": 9}
+    rules = {"sessions_max": 9}  # An arbitrary setting.
     return MemberList(
         uid="A", cluster="c", chain="x", succeeds="", link=7, since=0, members=members, rules=rules
     )
@@ -39,7 +40,7 @@ def make_member_list(voters: str, unresponsive: str, replacements: str) -> Membe
 def test_a_cluster_that_tolerates_a_failure_gets_no_warning(voters: str, unresponsive: str) -> None:
     members = make_member_list(voters, unresponsive, "")
 
-    assert fault_tolerance_warning(members, 3, configured_uids=voters) == ""
+    assert fault_tolerance_warning(members, probe_seconds=3, configured_uids=voters) == ""
 
 
 @pytest.mark.parametrize(
@@ -50,6 +51,7 @@ def test_a_cluster_that_tolerates_a_failure_gets_no_warning(voters: str, unrespo
         ("ABCDE", "BC", "", "ABDEF", "'multipaxos members replace C F'"),
         ("ABC", "C", "D", "ABC", "Or start D, which is to replace C"),
         ("AB", "", "", "ABC", "'multipaxos members add C'"),
+        # After quorum loss, "recover" forces a new cluster.
         ("ABC", "BC", "", "ABC", "'multipaxos recover'"),
     ],
 )
@@ -58,7 +60,9 @@ def test_a_warning_ends_with_repair_advice(
 ) -> None:
     members = make_member_list(voters, unresponsive, replacements)
 
-    assert fault_tolerance_warning(members, 3, configured_uids=configured).endswith(advice)
+    assert fault_tolerance_warning(members, probe_seconds=3, configured_uids=configured).endswith(
+        advice
+    )
 
 
 def test_a_responsive_server_that_does_not_keep_up_adds_no_fault_tolerance() -> None:
@@ -67,7 +71,10 @@ def test_a_responsive_server_that_does_not_keep_up_adds_no_fault_tolerance() -> 
     a, b, c = view.members or ()
     view = replace(view, members=(a, b, replace(c, link=6)))
 
-    assert fault_tolerance_warning(view, 3, configured_uids="ABC", link_before_probes=5) == ""
+    assert (
+        fault_tolerance_warning(view, probe_seconds=3, configured_uids="ABC", link_before_probes=5)
+        == ""
+    )
     assert "C sends messages, but does not keep up" in fault_tolerance_warning(
-        view, 3, configured_uids="ABC", link_before_probes=6
+        view, probe_seconds=3, configured_uids="ABC", link_before_probes=6
     )

@@ -35,7 +35,7 @@ class JobRun:
 
     process: "SchedulerProcess"
     due: float
-    token: int
+    token: int  # The fencing token of the schedule's lock.
     started_at: float
     ended_at: float = inf
     is_complete: bool = False
@@ -184,7 +184,7 @@ def test_a_run_that_has_ended_is_not_repeated(simulation, event):
 
 
 def test_a_record_in_the_future_names_its_remedy(simulation, caplog):
-    """A process stores its timetable once, and then polls the record once a minute."""
+    """A process stores its cron expression or interval once, then polls the record each minute."""
     simulation.call("SET", "job#last", '{"due":9999999000,"name":"a","attempt":1,"outcome":"done"}')
     runs = []
     SchedulerProcess(simulation, runs)
@@ -194,6 +194,7 @@ def test_a_record_in_the_future_names_its_remedy(simulation, caplog):
     simulation.call("DEL", "job#last")
     wait_until(simulation, 135)
 
+    # TRANSACTION is our conditional write, like etcd's Txn.
     assert (requests, due_times(runs)) == (["MGET", "TRANSACTION", "MGET"], [130])
     assert caplog.text.count("delete the key 'job#last'") == 1
 
@@ -230,6 +231,7 @@ def test_the_default_lease_is_the_shortest_interval(simulation, options, seconds
     program = simulation.program()
 
     assert AsyncSchedule(program, key="job", **options).leases.lease_seconds == seconds
+    # A schedule on a session, which renews several locks together, uses the session's lease.
     assert AsyncSchedule(AsyncSession(program), key="job", cron="@daily").leases.lease_seconds == 10
 
 
@@ -326,6 +328,7 @@ def test_a_record_of_release_0_11_is_caught_up_on(simulation, outcome, expected)
 
 
 def test_a_first_run_starts_in_a_store_that_only_has_space_for_locks(simulation, monkeypatch):
+    # Shrink the reserve: the space by which locks may exceed the storage quota.
     monkeypatch.setattr("multipaxos.runtime.node.quota_reserve.RESERVE_MIB_MIN", 0)
     fill_store(simulation, extra_bytes=-1000)
     runs = []

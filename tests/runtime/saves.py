@@ -30,6 +30,7 @@ from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.storage import SqliteStorage
 
 MACHINE = Dictionary()
+# The number of client sessions that are kept to deduplicate retries.
 SESSIONS_MAX = 3
 
 
@@ -83,6 +84,7 @@ def with_accepted(save: Save, link: Link, *, number: int = 1) -> Save:
 def command_link(*arguments: str, client: str = "c", sequence: int = 1) -> Updates:
     """Return a link with one command."""
     request_id = RequestID(client, sequence)
+    # `since` is the earliest link that could contain the request.
     return Updates(updates=(Update(request_id=request_id, command=arguments, since=0),))
 
 
@@ -94,7 +96,7 @@ def set_link(key: str, value: str, *, client: str = "c", sequence: int = 1) -> U
 INITIAL_CONFIG_LINK = command_link(
     "MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=3", "A:b", client="up"
 )
-"""Sets the initial members and settings, with a state machine version that has FLUSHDB."""
+"""Sets the initial settings and member (name:incarnation id). Version 3 has FLUSHDB."""
 
 
 def reload_state(directory: Path, **options: Any) -> DurableState | None:

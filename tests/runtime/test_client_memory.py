@@ -3,10 +3,10 @@ Limits on the memory that clients can use with requests, transactions and unread
 
 All connections share one memory budget, and the largest client is evicted when it is exceeded.
 
-A ManualServer holds each request as pending until the test calls ``answer`` with its outcome.
-``request`` encodes a command in RESP, and ``transport.take`` returns the bytes written since its
-last call. The default state machine of these tests is a single register, so GET and SET need no
-key.
+A ManualServer holds each request as pending until the test calls ``answer`` with its outcome, such
+as ``Chosen`` (committed). ``request`` encodes a command in RESP, and ``transport.take`` returns the
+bytes written since its last call. The default state machine of these tests also has one value
+without a key, so GET and SET need none.
 """
 
 import errno
@@ -61,7 +61,7 @@ def read_slowly(
         ("GET", "k"),
         ("ECHO", "v" * 90),
         ("INFO",),
-        ("MULTIPAXOS", "STALE", "GET"),
+        ("MULTIPAXOS", "STALE", "GET"),  # A local read, without consensus.
     ],
 )
 def test_a_transaction_is_dropped_as_soon_as_it_is_too_large(
@@ -100,6 +100,7 @@ def test_a_connection_watches_a_limited_number_of_keys(monkeypatch: pytest.Monke
         (request("MGET", *"k" * 20), (LARGE_VALUE,) * 20),
         (GET + request("MGET", *"k" * 20), (1, (LARGE_VALUE, "é", None) * 7)),
         (
+            # Our native request (client id, sequence number, earliest link) gets a JSON reply.
             request("MULTIPAXOS", "PROPOSE", "c", "1", "0", "MGET", "k"),
             (LARGE_VALUE, (7, LARGE_VALUE)) * 10,
         ),
@@ -313,6 +314,7 @@ def test_the_memory_limit_is_read_from_the_cgroup(
 def test_the_state_stops_growing_when_the_process_uses_too_much_memory() -> None:
     mib = 2**20
     used_mib = [100]
+    # Given the state's size, Headroom computes how far it may grow under the memory limit.
     headroom = Headroom(400 * mib, lambda _: used_mib[-1] * mib)
     assert headroom.free_bytes(10 * mib) == 90 * mib
 
@@ -359,6 +361,7 @@ def test_a_long_transaction_is_encoded_while_others_are_served(
         connection.connectionLost()
     server.clock.advance(0)
 
+    # A read-only batch: each command follows its number of arguments.
     assert server.pending_commands() == [("READS", "1", "GET")] * stays_connected
     if stays_connected:
         server.answer(Chosen(link=5, result=(7,)))
@@ -380,7 +383,7 @@ def test_wide_character_strings_count_as_the_memory_that_they_take(first: str, f
 
 @pytest.mark.parametrize("argument", ['",', '\\",', "\\", "ab"])
 def test_count_strings_ignores_quotes_and_commas_inside_strings(argument: str) -> None:
-    """Otherwise a value full of quotes and commas would crash a server, also on each restart."""
+    """The count estimates the memory for decoding. Overcounting would stop a server for good."""
     assert count_strings(to_json([argument * 200_000])) < 20
     assert count_strings(to_json([argument] * 200_000)) == pytest.approx(200_000, abs=30)
 

@@ -5,8 +5,7 @@ Some names in the format: a Founding is a chain's first link, and lists the init
 (founders). A birth is a server's incarnation id, and ``asked_in`` echoes the birth of the probing
 server. WhereAreYou is a probe, and IAmAt is its reply. A bid identifies one attempt to become
 master. An update is a client request, and its ``since`` is the earliest link that could contain it.
-The charter holds the members and replicated settings.
-
+The charter holds the members and replicated settings. ``instance`` is a link's number.
 """
 
 import json
@@ -112,7 +111,7 @@ WIRE_EXAMPLES = [
         f'"proposal":[2,"A"],"value":{HELLO_JSON}',
     ),
     (
-        Accept(proposal_id=PROPOSAL_2A, value=Nothing()),
+        Accept(proposal_id=PROPOSAL_2A, value=Nothing()),  # A no-op link.
         "accept",
         '"proposal":[2,"A"],"value":{"kind":"nothing"}',
     ),
@@ -126,6 +125,7 @@ WIRE_EXAMPLES = [
         "nack",
         '"acceptor":"A","proposal":[2,"A"],"promised":[3,"C"]',
     ),
+    # Sync reports the sender's position, and the first link on which it may vote.
     (Sync(votes_from=3), "sync", '"votes_from":3'),
     (
         CatchUp(
@@ -133,7 +133,7 @@ WIRE_EXAMPLES = [
             snapshot=Snapshot(
                 value="x",
                 sessions={"c1": Session(sequence=7, link=4, result=None)},
-                forgotten_before=2,
+                forgotten_before=2,  # Client sessions last used before this link may be evicted.
                 master=MASTER_LINK,
             ),
         ),
@@ -154,6 +154,7 @@ WIRE_EXAMPLES = [
         f'"links":[[3,{{"kind":"nothing"}}],[4,{MASTER_JSON}]]',
     ),
     (
+        # Chunk 2 of the snapshot at link 9.
         SnapshotPart(founding=FOUNDING, at=9, number=2, is_last=True, snapshot=Snapshot(value="x")),
         "snapshot_part",
         (
@@ -162,7 +163,7 @@ WIRE_EXAMPLES = [
         ),
     ),
     (FetchPart(at=9, number=2), "fetch_part", '"at":9,"number":2'),
-    (OtherChain(), "other_chain", ""),
+    (OtherChain(), "other_chain", ""),  # The sender belongs to a different chain.
     (
         Forward(updates=(Update(request_id=RequestID("c1", 8), command=("GET",), since=3),)),
         "forward",
@@ -178,7 +179,7 @@ WIRE_EXAMPLES = [
         IAmAt(
             asked_in="4f1c",
             birth="a200",
-            newborn=False,
+            newborn=False,  # True if the sender knows no chain yet.
             may_have_voted_on=5,
             founders=(("A", "4f1c"),),
             founding=FOUNDING,
@@ -556,7 +557,7 @@ def test_an_invalid_envelope_is_not_encoded(envelope: Envelope) -> None:
         (b'"founders":[]', b'"founders":[["A","x"],["A","x"]]'),
         (b'"sessions":[]', b'"sessions":[["c",1,1,null],["c",1,1,null]]'),
         (b'"birth":"4f1c"', b'"birth":""'),
-        (b'"promises":0', b'"promises":4'),
+        (b'"promises":0', b'"promises":4'),  # A phase 1 quorum larger than the cluster.
         (b'"uid":"B"', b'"uid":"A"'),
     ],
 )

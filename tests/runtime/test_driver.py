@@ -35,6 +35,7 @@ REQUEST_ID = RequestID("client", 1)
 LEASE = Timer.LEASE_LEFT
 OTHER_LEASE = Timer.LEASE_RIGHT
 READ = LocalRead(
+    # An Update is a client request; `since` is the earliest link that could contain it.
     update=Update(request_id=REQUEST_ID, command=("GET",), since=1),
     origin="A",
     outcome=Chosen(link=4, result="x"),
@@ -54,7 +55,8 @@ class ScriptedReplica(SpeedHooks):
     """
     A replica that records its events, and runs *script* once, at the next event.
 
-    If *may_overtake* is true, its answers and Sync messages may precede the save.
+    Its base class adds the hooks for optimizations. If *may_overtake* is true, its answers and
+    Sync messages may precede the save.
     """
 
     handled_events: list[str]
@@ -206,7 +208,7 @@ def request_all_effects(harness: DriverHarness) -> None:
     harness.replica.answer(REQUEST_ID, Chosen(link=1, result=None))
     harness.replica.set_timer(Timer.SYNC, 10.0)
     harness.replica.send("B", Sync(votes_from=0))
-    harness.replica.note(EventKind.WAITING, "waits")
+    harness.replica.note(EventKind.WAITING, "waits")  # Emits a trace event.
     harness.replica.votes_from = 7
 
 
@@ -275,7 +277,7 @@ def test_messages_and_answers_may_overtake_the_save() -> None:
 
     def script() -> None:
         request_all_effects(harness)
-        harness.replica.send("C", OtherChain())
+        harness.replica.send("C", OtherChain())  # Any message that must wait for the save.
 
     harness.on_next_event(script)
     harness.driver.submit(REQUEST_ID, ("SET", "x"))
@@ -581,6 +583,7 @@ def test_a_large_link_is_saved_in_the_background_unless_a_decision_needs_the_sav
     save = Save(state=DurableState(birth="b", acceptor=vote), decided=decided)
     harness.replica.take_outbox = lambda: Outbox(save=save)
 
+    # Report that a thread has finished applying a link, so that the driver takes the outbox.
     harness.driver.finish_slow_link(lambda _: None, None)
 
     assert bool(background_jobs) == is_in_background

@@ -82,6 +82,7 @@ def test_each_change_of_members_and_settings_is_one_line(server: LoggingServer) 
     assert server.reconfigure(a, replace(b, birth="new"), d) == [
         "B votes again, without its earlier votes; the members are A, B, D (link 7)"
     ]
+    # 0 stands for a majority.
     assert server.reconfigure(promise_size=3) == [
         "the rule promise_size changed from 0 to 3 (link 7)"
     ]
@@ -120,6 +121,7 @@ def test_a_slow_disk_does_not_flood_the_log(server: LoggingServer) -> None:
 
 def test_a_peer_that_goes_back_to_an_older_release_is_logged(server: LoggingServer) -> None:
     """The older release writes no operator log, so only its peers can report the downgrade."""
+    # RELEASE is the current protocol version.
     for protocol in (RELEASE, 4, 4, RELEASE):
         server.log.report_peer_release("B", protocol)
 

@@ -38,6 +38,7 @@ def values_in_garbage():
 )
 def test_a_request_to_a_slow_server_leaves_no_value_as_garbage(command, monkeypatch):
     """A slow write is interrupted by an exception, whose traceback refers to the state."""
+    # Treat every write as too slow for the event loop, so that a thread applies it.
     monkeypatch.setattr(slow_link_thread, "INLINE_SECONDS_MAX", -1)
     with Cluster() as cluster, no_garbage_collection():
         client = cluster.connect(cluster.followers[0])

@@ -30,12 +30,12 @@ class ManagedServer:
         self.socket.setblocking(False)
         self.warnings: list[str] = []
         self.loop = Clock()
-        self.not_ready_reason: str | None = "it has no memory yet"
+        self.not_ready_reason: str | None = "it has no memory yet"  # No saved state.
         self.alarms: dict[str, str] = {}
         self.server: Any = SimpleNamespace(
             uid="A",
             replica=SimpleNamespace(master=None),
-            driver=SimpleNamespace(is_saving=False),
+            driver=SimpleNamespace(is_saving=False),  # The driver does the server's I/O.
             why_not_ready=lambda: self.not_ready_reason,
             alarms=lambda: self.alarms,
         )

@@ -17,4 +17,5 @@ def test_memory_is_in_bytes_without_proc(monkeypatch, tmp_path, platform, report
     monkeypatch.setattr(memory, "sys", SimpleNamespace(platform=platform))
     monkeypatch.setattr(memory, "Path", lambda _: tmp_path / "missing")
 
-    assert process_usage()[:2] == (2**26, 2**26)
+    current_and_peak_bytes = process_usage()[:2]
+    assert current_and_peak_bytes == (2**26, 2**26)

@@ -28,6 +28,7 @@ VALUE = b"\x80\0data"
 ESCAPED_KEY = text_of(KEY)
 ESCAPED_VALUE = text_of(VALUE)
 BASE64_VALUE = value_from_bytes(VALUE)
+# The client id, the sequence number, and the earliest link that could contain the request.
 PROPOSE_WITH_ID = ("MULTIPAXOS", "PROPOSE", "c", "1", "0")
 BATCH_TEMPLATE = f'[["SET", "{ESCAPED_KEY}", "%s"]]'
 REQUEST_PATHS: dict[str, list[tuple[str | bytes, ...]]] = {
@@ -35,6 +36,7 @@ REQUEST_PATHS: dict[str, list[tuple[str | bytes, ...]]] = {
     "in pieces": [("APPEND", KEY, VALUE[:1]), ("SETRANGE", KEY, "2", VALUE[2:])],
     "multi": [("MULTI",), ("MSET", "other", "", KEY, VALUE), ("DEL", "other"), ("EXEC",)],
     "script": [("EVAL", "redis.call('set', KEYS[1], ARGV[1])", "1", KEY, VALUE)],
+    # Our internal transaction format: each condition or command follows its number of arguments.
     "transaction": [(*PROPOSE_WITH_ID, "TRANSACTION", "2", "WATCHED", KEY, "3", "SET", KEY, VALUE)],
     "older batch": [
         (
@@ -69,6 +71,7 @@ def raw_requester(cluster: Cluster) -> Callable[..., object]:
 def test_a_binary_value_is_stored_alike_on_every_request_path(
     monkeypatch: pytest.MonkeyPatch, cluster: Cluster, request_path: str, version: int, stored: str
 ) -> None:
+    # Keep the cluster from upgrading its state machine automatically.
     monkeypatch.setattr(Upgrading, "_next_upgrade_command", lambda _: None)
     cluster.set_rules(machine_version=version)
     call = raw_requester(cluster)
@@ -93,7 +96,7 @@ def test_a_binary_value_may_be_as_long_as_a_text(cluster: Cluster) -> None:
 
 
 def test_only_a_built_in_machine_gets_base64_values() -> None:
-
+    # Dictionary is the key-value state machine. Register also has one value without a key.
     class CustomMachine(Dictionary):
         pass
 

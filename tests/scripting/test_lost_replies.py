@@ -17,6 +17,7 @@ from multipaxos.machines.requests import PIPELINED_RESULTS_MAX, POPPED_RESULT_BY
 from multipaxos.machines.texts.sizes import RESULT_LOST
 
 SHORT_REPLY_EVAL = ["EVAL", "return redis.call('incr', 'n')", 0]
+# This reply exceeds the size up to which a session caches a result.
 LONG_REPLY_EVAL = [
     "EVAL",
     f"redis.call('incr', 'n') return ('x'):rep({POPPED_RESULT_BYTES_MAX})",
@@ -78,7 +79,9 @@ def test_a_script_whose_reply_is_lost_runs_once(
     assert actual == replies
 
 
-def test_a_script_whose_list_of_writes_is_lost_is_audited_by_its_keys(tmp_path: Path) -> None:
+def test_a_script_whose_list_of_writes_is_lost_is_in_the_audit_log_with_its_keys(
+    tmp_path: Path,
+) -> None:
     cluster = Cluster(audit_file=tmp_path / "audit")
     script = "for i = 1, 200 do redis.call('incr', KEYS[1] .. ('x'):rep(100)) end return 7"
 

@@ -35,7 +35,7 @@ def start_manual_cluster(uids: str, bug: str | None, *, audited: bool) -> Simula
         settings=Settings(election_seconds_max=1e6),
     )
     cluster.start()
-    cluster.manual.held.clear()
+    cluster.manual.held.clear()  # Drop the messages in flight.
     return cluster
 
 
@@ -90,6 +90,7 @@ def test_an_audit_catches_a_wrong_state_transfer_when_it_is_sent() -> None:
     founding, snapshot, instance = replica.founding, replica.snapshot, replica.instance
     assert founding is not None
     partial_snapshot = Snapshot(value=snapshot.value.delete("b"))
+    # A chunk of the snapshot at link `instance`.
     chunk = SnapshotPart(
         founding=founding, at=instance, number=1, is_last=False, snapshot=partial_snapshot
     )
@@ -97,7 +98,7 @@ def test_an_audit_catches_a_wrong_state_transfer_when_it_is_sent() -> None:
     def send(message: ChainMessage) -> None:
         envelope = Envelope(
             cluster=CLUSTER,
-            chain_id=FOUNDED_CHAIN,
+            chain_id=FOUNDED_CHAIN,  # The id of the simulated cluster's chain.
             instance=instance,
             sender="A",
             receiver="B",
@@ -112,6 +113,7 @@ def test_an_audit_catches_a_wrong_state_transfer_when_it_is_sent() -> None:
         ("I9", replace(chunk, at=1)),
         ("I7", replace(chunk, at=instance + 1)),
         ("I9", CatchUp(founding=founding, snapshot=replace(snapshot, sessions={}))),
+        # A no-op in place of the link that was really chosen.
         ("I1", Decided(links=(DecidedLink(number=1, link=Nothing()),))),
     ):
         with pytest.raises(InvariantViolation, match=f"^{name} "):

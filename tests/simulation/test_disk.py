@@ -16,7 +16,7 @@ from multipaxos.runtime.ports import StorageError
 
 FIRST = DurableState(birth="b", instance=1)
 SECOND = DurableState(birth="b", instance=2)
-LINKS = tuple(DecidedLink(number=number, link=Nothing()) for number in range(3))
+LINKS = tuple(DecidedLink(number=number, link=Nothing()) for number in range(3))  # No-ops.
 
 
 def test_a_new_disk_has_no_state() -> None:
@@ -64,7 +64,7 @@ def test_a_full_disk_refuses_and_keeps_what_it_had() -> None:
 @pytest.mark.parametrize(
     "crash_point, state_after", [(CrashPoint.BEFORE_SAVE, FIRST), (CrashPoint.AFTER_SAVE, SECOND)]
 )
-def test_a_power_cut_leaves_the_old_state_or_the_new_one(
+def test_a_crash_around_a_save_leaves_the_old_state_or_the_new_one(
     crash_point: CrashPoint, state_after: DurableState
 ) -> None:
     disk = SimulatedDisk()
@@ -106,6 +106,7 @@ def test_a_dead_process_cannot_write() -> None:
     storage = disk.open()
     disk.release()
 
+    # The error names the violated invariant.
     with pytest.raises(AssertionError, match="OneProcessOneFile"):
         storage.save(Save(state=FIRST))
 
@@ -131,6 +132,7 @@ def test_unsynced_writes_survive_a_process_crash(fails: bool) -> None:
 
     assert disk.open().load() == SECOND
 
+    # The interrupted event's save has taken effect after all.
     assert disk.recovered_outbox is not None
     assert disk.state == SECOND
     disk.release()
@@ -190,7 +192,7 @@ class ForgetsToSync(SimulatedDisk):
 
 
 def test_a_storage_that_does_not_sync_is_caught() -> None:
-    """Invariant I8 requires that a completed save survives a power failure."""
+    """Invariant number 8 requires that a completed save survives a power failure."""
     disk = ForgetsToSync()
     storage = disk.open()
     storage.save(Save(state=FIRST))

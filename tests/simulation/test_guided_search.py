@@ -26,8 +26,10 @@ from multipaxos.instruments.simulation.campaigns.guided_search import (
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.rare_states import RareState
 
+# has_service=False simulates only the protocol, without Redis clients.
 PLAN = CampaignPlan(seed=1, runs=300, has_service=False)
-RARE_STATE = RareState.NEWER_SNAPSHOT
+RARE_STATE = RareState.NEWER_SNAPSHOT  # A newer snapshot arrives during a chunked transfer.
+# `sessions` limits the clients remembered for deduplication, and `state` is the state machine.
 UNUSUAL_PLAN = RunPlan(seed=0, servers=5, faults="cruel", variety=7, sessions=2, state="dictionary")
 
 
@@ -60,6 +62,8 @@ def test_half_of_the_runs_resemble_one_that_reached_a_rare_state() -> None:
     assert 0.35 < similar_runs / len(guided) < 0.65
     assert [run.plan.seed for run in guided] == [run.plan.seed for run in unguided]
     for run in guided:
+        # `without` lists disabled features. With `operations`, a simulated operator follows the
+        # manual's procedures, such as restoring a backup.
         combination = Combination(
             servers=run.plan.servers, master=run.plan.master, without=run.plan.without
         )

@@ -19,12 +19,16 @@ from multipaxos.instruments.simulation.random_run import RandomRun
 @pytest.mark.parametrize(
     "bug_name, rule",
     [
+        # A master reads locally only until its lease ends.
         ("read at once without the clock", "lease-runs"),
+        # A read waits for the links in flight that may change its result.
         ("read past a FLUSHDB", "wait-for-own-links"),
+        # Only the master reads locally, and only until it restarts.
         ("long read at once", "own-office"),
     ],
 )
 def test_a_campaign_finds_a_stale_read_in_its_first_runs(bug_name: str, rule: str) -> None:
+    # has_service=False simulates only the protocol, without Redis clients.
     runs = all_runs(CampaignPlan(seed=2, runs=FIRST_GENERATION_SIZE, has_service=False))
     plans = [run.plan for run in runs if run.plan.focus == "reads"]
 

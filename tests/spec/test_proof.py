@@ -21,6 +21,7 @@ def test_every_obligation_is_proved() -> None:
     verdicts = {name: proof.is_proved(facts) for name, facts in proof.obligations()}
 
     assert [name for name, is_proved in verdicts.items() if not is_proved] == []
+    # "one_reader": no two servers consider their leases valid at the same instant.
     assert {"agreement after decide", "one_reader", "reads_are_fresh"} <= verdicts.keys()
 
 
@@ -31,14 +32,18 @@ def test_every_claim_is_assumed_or_proved() -> None:
         if function.__annotations__.get("return") == "bool"
     ]
 
-    assert claims == sorted([*proof.ASSUMED, "is_founded", *proof.ARGUMENT, *proof.CLOCKS])
+    inductive_invariants = proof.ARGUMENT
+    clock_lemmas = proof.CLOCKS
+    assert claims == sorted([*proof.ASSUMED, "is_founded", *inductive_invariants, *clock_lemmas])
 
 
 def test_the_initial_state_is_satisfiable() -> None:
-    spec = proof.small_world(2, 3, 3)
+    spec = proof.small_world(servers=2, links=3, numbers=3)  # Proposal numbers.
     spec.logic.reset()
 
-    assert proof.solve([*spec.before.values(), spec.say("is_founded")], proof.SEARCH) is not None
+    # `before` holds the invariants before a step, and `work` is Z3's resource limit.
+    facts = [*spec.before.values(), spec.say("is_founded")]
+    assert proof.solve(facts, work=proof.SEARCH) is not None
 
 
 @pytest.mark.parametrize("step", proof.STEPS)
@@ -59,6 +64,7 @@ def test_the_lease_proof_fails_with_half_the_clock_drift_margin(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The proof reads the service's own formula, which must allow for two drifting clocks."""
+    # held_lease_seconds is how long a master relies on its own lease.
     half = property(lambda settings: settings.lease_seconds * (1 - settings.clock_rate_error))
     monkeypatch.setattr(Settings, "held_lease_seconds", half)
     spec = proof.Specification()
@@ -71,6 +77,7 @@ def test_the_lease_proof_fails_with_half_the_clock_drift_margin(
 def test_a_circular_argument_is_refused() -> None:
     """After a step, an invariant may rely only on invariants that are proved before it."""
     with pytest.raises(AssertionError, match="circle"):
+        # "tenure" is an invariant about leases, and the prime means "after the step".
         proof.Specification().facts("tenure'", "agreement")
 
 

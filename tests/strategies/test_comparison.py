@@ -44,6 +44,7 @@ def started_server() -> ManualReplica:
 
 def receive_digest(server: ManualReplica, sender: str, instance: int, digest: int) -> Outbox:
     """Deliver the digest of the state that *sender* had before link *instance*."""
+    # Sync is a position report. `votes_from` is the first link on which its sender may vote.
     return server.receive(Sync(votes_from=0, digest=(instance, digest)), sender=sender)
 
 
@@ -114,6 +115,7 @@ def test_a_server_that_differs_from_a_quorum_halts(digest_of_c: int, halts: bool
 
 
 def test_a_catch_up_resets_the_digests() -> None:
+    # "sync" is the catch-up strategy.
     server = ManualReplica(
         compose(("comparison", "sync")), state=stored_state(snapshot=SNAPSHOT_WITH_MEMBERS)
     )
@@ -134,6 +136,7 @@ def test_a_chain_without_members_has_no_digests() -> None:
 
 
 def test_a_server_whose_memory_is_faulty_stops_within_seconds() -> None:
+    # A tolerant cluster records invariant violations instead of raising them.
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True, tolerant=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))

@@ -51,9 +51,9 @@ from multipaxos.strategies.forwarding import (
 FORWARDING = compose(("detours", "forwarding", "lease"))
 LED_BY_B = stored_state(snapshot=Snapshot(master=MASTER_B))
 POSITION_OF_B = IAmAt(
-    asked_in="birth-of-A",
+    asked_in="birth-of-A",  # Echoes the incarnation id in the probe.
     birth="birth-of-B",
-    newborn=False,
+    newborn=False,  # B already knows the chain.
     may_have_voted_on=1,
     founders=INITIAL_MEMBERS,
     founding=LEGACY_LINK_0,
@@ -126,6 +126,7 @@ def test_a_later_update_restarts_the_forward_timer() -> None:
 def test_a_server_that_forwards_a_decided_update_is_caught_up_if_behind(
     links_behind: int, is_caught_up: bool
 ) -> None:
+    # "sync" is the catch-up strategy.
     server = ManualReplica(compose(("forwarding", "sync", "lease")), state=LED_BY_B)
     server.start()
     server.decide(link_of(write("x")))
@@ -238,6 +239,7 @@ def test_nothing_is_forwarded_without_another_master(master: str | None) -> None
 
 def test_a_master_that_may_not_vote_yet_forwards_nothing() -> None:
     master_link = NewMaster(uid="A", lease_seconds=2.0, bid="b")
+    # `votes_from` is the first link on which the server may vote.
     server = ManualReplica(
         FORWARDING, state=stored_state(votes_from=9, snapshot=Snapshot(master=master_link))
     )
@@ -251,7 +253,7 @@ def test_a_master_that_may_not_vote_yet_forwards_nothing() -> None:
 
 def test_nothing_is_forwarded_when_the_lease_has_ended() -> None:
     server = follower()
-    server.timeout(Timer.FOREIGN_LEASE)
+    server.timeout(Timer.FOREIGN_LEASE)  # B's lease expires.
 
     assert sent(server.write("x")) == []
     assert server.replica.paxos.wish == link_of(write("x"))
@@ -405,7 +407,7 @@ def test_relaying_ends_when_the_master_answers() -> None:
     server.write("x", client="one")
     first = server.timeout(Timer.FORWARD)
 
-    server.receive(Sync(votes_from=0), sender="B")
+    server.receive(Sync(votes_from=0), sender="B")  # A position report, but no reply to the probe.
     server.receive(POSITION_OF_B, sender="C")
     second = server.write("y", client="two")
     server.receive(POSITION_OF_B, sender="B")

@@ -39,6 +39,7 @@ def tiny_links(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_size_limits_are_consistent() -> None:
     """A command must fit in a link, and a link in a message."""
     longest = RequestID("c" * CLIENT_LENGTH_MAX, INTEGER_MAX)
+    # `since` is a link number, and `passed` is the time since the previous link.
     update = Update(request_id=longest, command=("",), since=INTEGER_MAX)
 
     assert (
@@ -71,6 +72,7 @@ def test_a_request_that_fits_no_link_is_refused(
 
 def test_a_forwarded_update_that_fits_no_link_is_not_proposed() -> None:
     """A follower of an earlier release forwards updates without checking their size."""
+    # "resolution" is the mixin that drives Paxos rounds to a decision.
     server = ManualReplica(compose(("resolution",)))
     server.start()
 

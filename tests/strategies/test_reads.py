@@ -40,6 +40,7 @@ from multipaxos.instruments.simulation.workloads.clients import client_history
 from multipaxos.strategies.reads import LocalReads
 
 LEASE_TIMER = Timer.LEASE_LEFT
+# The replica's mixins. "resolution" drives Paxos rounds to a decision.
 MASTER_WITH_LOCAL_READS = compose(("reads", "master", "lease", "resolution"))
 VALUE_X = Snapshot(value="x")
 
@@ -249,7 +250,7 @@ def master_with_pending_read() -> ManualReplica:
     server.decide(master_link, proposal_id=ProposalID(2, "A"))
     assert server.replica.lease is LEASE_TIMER
     server.write("x", 1, "writer")
-    assert server.replica.paxos.state.promised_id > LOWEST
+    assert server.replica.paxos.state.promised_id > LOWEST  # It has promised something.
     assert server.read().reads == ()
     return server
 

@@ -13,6 +13,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.composition import compose, strategy_names, with_quorums
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
+# "resolution" is the mixin that drives Paxos rounds to a decision.
 THRIFTY = compose(("resolution", "thrifty"))
 
 
@@ -20,6 +21,7 @@ def accept_receivers_after_promises(server: ManualReplica, *acceptors: str) -> l
     """Deliver promises from *acceptors*, and return the receivers of the resulting Accepts."""
     receivers: list[str] = []
     for uid in acceptors:
+        # LOWEST means that the acceptor has accepted nothing.
         promise = Promise(
             acceptor=uid, proposal_id=ProposalID(2, "A"), accepted_id=LOWEST, accepted_value=None
         )

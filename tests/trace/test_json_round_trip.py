@@ -63,6 +63,7 @@ def test_links_outcomes_and_ids_round_trip(
 
 
 def test_the_lowest_proposal_round_trips() -> None:
+    # A proposal id is written "number.server". LOWEST is below all real ids.
     assert parse_proposal("0.") == LOWEST
 
 
@@ -82,10 +83,12 @@ def test_the_lowest_proposal_round_trips() -> None:
         {"type": "Sing a song", "proposal_id": "2.A"},
         {"type": "Sing", "value": [{"type": "Updates", "updates": "x"}]},
         {"type": ["Prepare"], "proposal_id": "2.A"},
+        # Sync reports a server's position, and "votes_from" must be a link number.
         {"type": "Sync", "votes_from": True},
         {"type": "Sync", "votes_from": 1.5},
         {"type": "Answered", "request_id": "client", "link": 1, "result": None},
         {"type": "Answered", "request_id": "client/7", "link": 1, "result": 7.5},
+        # "Updates" is a link with a list of client requests.
         {"type": "Accept", "proposal_id": "2.A", "value": {"type": "Updates", "updates": "x"}},
         {
             "type": "CatchUp",

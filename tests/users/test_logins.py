@@ -122,6 +122,7 @@ def test_an_open_server_takes_any_password_of_the_default_user(tmp_path: Path) -
 
 def test_the_password_of_a_client_user_is_not_a_shared_password(tmp_path: Path) -> None:
     """Without a users' file, such a server would be open to everybody."""
+    # With client_user, the password file only holds the password with which clients log in.
     settings = f'{SHARED_PASSWORD_SETTING}\nclient_user = "ann"'
 
     with ServerWithUsers(tmp_path, USERS, settings) as cluster:
@@ -355,6 +356,7 @@ def test_a_granted_right_reaches_open_connections(cluster: ServerWithUsers) -> N
 def test_a_revoked_users_connections_end(cluster: ServerWithUsers, rest: dict[str, User]) -> None:
     idle, watcher, queuing, not_reading = (cluster.log_in("bob") for _ in range(4))
     ann = cluster.log_in("ann", "old")
+    # Subscribe to changes under a prefix, as with etcd's watch.
     watcher.ask("MULTIPAXOS", "WATCH", "0", "0", "PREFIX", "bob/")
     queuing.ask_all(("MULTI",), ("SET", "bob/1", "1"))
     not_reading.connection.pauseProducing()

@@ -22,7 +22,7 @@ def test_unresponsive_valkey_is_replaced_only_once_it_stops_using_the_cpu(
     monkeypatch.setattr(child_process, "_processor_ticks", lambda _: min(next(ticks), 100))
 
     watchdog = simulation.loop.create_task(child_process._watch_for_hang(valkey, pid=1))  # noqa: SLF001
-    simulation.run(100)
+    simulation.run(100)  # Seconds of virtual time.
     assert not watchdog.done()
     simulation.run(UNRESPONSIVE_SECONDS_MAX + 2)
 

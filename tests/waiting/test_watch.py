@@ -185,7 +185,7 @@ def race_transactions(
     cluster: Cluster, keys: list[str], scripts: list[bool], gap: float
 ) -> list[Any]:
     """Watch and set each key from its own client, *gap* seconds apart; return the EXEC replies."""
-    proxy = ProxyHarness(cluster)
+    proxy = ProxyHarness(cluster)  # Our Redis proxy, which hides failovers from its clients.
     uids = [cluster.master or "A"] * 3 + ["A", "B", "C", ""]
     clients = [cluster.connect(uid) if uid else proxy.connect() for uid in uids]
     for client, key in zip(clients, keys, strict=True):
@@ -221,7 +221,9 @@ def test_a_watch_without_the_number_of_a_link_is_refused(condition: Command) -> 
     """Any client that speaks the internal protocol could send such a condition."""
     transaction = pack_conditional([condition], [("SET", "a", "1")])
 
-    assert find_machine("dictionary").refusal(transaction) == MALFORMED
+    key_value_machine = find_machine("dictionary")
+    validation_error = key_value_machine.refusal(transaction)
+    assert validation_error == MALFORMED
 
 
 def test_a_proposer_without_a_write_history_aborts_the_transaction(cluster: Cluster) -> None:
@@ -234,6 +236,7 @@ def test_a_proposer_without_a_write_history_aborts_the_transaction(cluster: Clus
 def test_transactions_on_different_keys_share_a_link(cluster: Cluster) -> None:
     race_transactions(cluster, [*"abcdefg"], [False] * 7, gap=0)
 
+    # Count the client requests (updates) with a WATCH condition in each link.
     counts = [
         sum(bool(request_watch(update.command)) for update in updates_in(link))
         for link in cluster.links["A"]

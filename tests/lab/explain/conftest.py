@@ -1,4 +1,4 @@
-"""A fixture for testing how the web lab explains a trace (a cluster's event log) to learners."""
+"""A fixture for testing how the browser UI explains a trace (a cluster's event log) to learners."""
 
 from collections.abc import Callable
 
@@ -16,7 +16,8 @@ def run_and_explain() -> Callable[[str], ExplainedRun]:
     """Return a function that runs a script on a simulated cluster, and explains its trace."""
 
     def run(script: str) -> ExplainedRun:
-        events = list(run_script(script).stage.events)
+        simulated_cluster = run_script(script).stage
+        events = list(simulated_cluster.events)
         return events, explain(events)
 
     return run

@@ -58,6 +58,7 @@ def test_traces_of_several_servers_are_merged(
     explanation = explain(events)
     assert not explanation.violations
     assert [why for why in explanation.why if why and "breaks the rule" in why[1]] == []
+    # Only the file's header, of kind "trace", has no explanation.
     assert {e.kind for e, w in zip(events, explanation.why, strict=True) if w is None} == {"trace"}
     assert all(message.id is None for message in explanation.messages)
 
@@ -100,7 +101,9 @@ def test_missing_servers_and_truncated_traces_are_reported(
 
 
 @pytest.mark.usefixtures("search_gives_up")
-def test_a_search_that_gave_up_is_remarked(sample_events: list[TraceEvent], tmp_path: Path) -> None:
+def test_an_inconclusive_linearizability_check_is_reported(
+    sample_events: list[TraceEvent], tmp_path: Path
+) -> None:
     checked = read_and_check(write_per_server_traces(sample_events, tmp_path))
 
     assert "I11 Linearizable" not in checked.checked_invariants

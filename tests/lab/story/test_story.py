@@ -103,6 +103,7 @@ def path_from(name: str) -> list[Mapping[str, Any]]:
 
 
 def test_the_main_path_is_short_and_ends_with_the_example_and_the_rules() -> None:
+    # The last frames point to our small example server, and sum up the rules of Paxos.
     *path, example, last = path_from("1.1")
 
     assert last["place"][0] <= MAIN_PATH_FRAMES_MAX
@@ -145,13 +146,14 @@ def test_the_main_path_explains_each_key_point() -> None:
 
 
 def test_an_interactive_frame_comes_every_few_frames() -> None:
+    # A "drag" frame has a slider.
     marks = ["?" if f.keys() & {"question", "dare", "drag"} else "." for f in path_from("1.1")]
 
     assert "." * (PASSIVE_FRAMES_MAX + 1) not in "".join(marks)
 
 
 def test_the_rejoin_frame_shows_only_one_chosen_client_value() -> None:
-    """Two served customers would look like the safety violation of the preceding frames."""
+    """The story sells one ticket, so two chosen orders would look like a safety violation."""
     scene = all_frames()["8.11"]["beats"][-1]["scene"]
 
     assert [word for _, word in scene["servers"]["A"]["list"]] == ["x", "B joins", "nothing"]
@@ -265,10 +267,11 @@ def test_a_challenge_is_won_by_its_solution_and_not_by_waiting(
         assert all("words" in step for step in steps), name
         assert sum("bite" in step for step in steps) == (challenge["dare"] != "duel"), name
         assert list(false_captions(solved)) == []
+        # The move "run" lets the cluster continue undisturbed.
         assert not apply_reader_moves(name, ["run", "run"])["is_won"], name
 
 
-def test_the_lab_hides_the_story_s_cleanup_drops_and_pauses() -> None:
+def test_the_trace_viewer_hides_the_story_s_cleanup_drops_and_pauses() -> None:
     """Chapter 3 drops messages only to unclutter the picture. They are marked "offstage"."""
     run = script_run_to_json(run_script(load_chapter_json(3)["runs"][0]))
 
