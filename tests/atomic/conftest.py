@@ -1,4 +1,4 @@
-"""Fixtures: three fake key-value servers with scriptable faults, and a blocking client."""
+"""Fixtures: fake key-value servers with scriptable faults, and a blocking client (``Value``)."""
 
 from collections.abc import Iterator
 

@@ -264,6 +264,7 @@ def test_a_commit_request_is_compact() -> None:
         commit = requests.commit_command(read_set, [], ["claim"])
         return [condition[0] for condition in split_request(commit).conditions]
 
+    # The condition WATCHED compares a key's value, and EXPECT compares a hash of a read's result.
     assert conditions({"a": short, "b": long, "c": f"\t{long}"}) == ["WATCHED", "EXPECT", "WATCHED"]
     assert (conditions(few), conditions(many)) == (["WATCHED"] * 8, ["EXPECT"])
     assert split_request(requests.commit_command({}, writes, ())).commands == (

@@ -2,8 +2,8 @@
 Tests ``multipaxos course``, which writes starter code for students and grades their servers.
 
 A starter is a skeleton ``server.py`` and a library, ``node.py``. Grading reads an export from a
-learning platform such as Canvas, whose layout is its file naming scheme. It tests each submission
-under faults (``run_attack``) for each milestone, or assignment.
+learning platform such as Canvas (``--layout`` selects its file naming scheme), or with ``--one`` a
+single submission. For each milestone (assignment), ``run_attack`` tests a server under faults.
 """
 
 import csv
@@ -41,7 +41,7 @@ def test_the_starter_runs_solves_nothing_and_overwrites_nothing() -> None:
     second = course("start python")
 
     assert (first.exit_code, second.exit_code) == (0, 2)
-    violation = run_attack((*PYTHON, "server.py"), 1).last_run.violation
+    violation = run_attack((*PYTHON, "server.py"), milestone=1).last_run.violation
     assert "it has reported no decision" in str(violation)
 
 
@@ -64,7 +64,7 @@ def test_an_undefined_value_is_traced_to_the_students_line(call: str) -> None:
     server = Path("server.js")
     server.write_text(server.read_text().replace("body) {}", f"body) {{ this.{call}; }}"))
 
-    violation = run_attack(("node", "server.js"), 1, shrinks=False).last_run.violation
+    violation = run_attack(("node", "server.js"), milestone=1, shrinks=False).last_run.violation
 
     assert violation is not None
     assert re.search(r"Error: You \w+ undefined.*server\.js:\d+", " ".join(violation.log))

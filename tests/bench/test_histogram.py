@@ -53,13 +53,14 @@ def test_a_sample_lies_within_the_bounds_of_its_bucket(time: int) -> None:
 
     assert time <= longest
     assert bucket_of(longest) == bucket_of(time)
+    # A bucket number's low byte is a mantissa, which restarts at 128 with each power of two.
     assert bucket_of(longest + 1) == bucket_of(time) + 1 or bucket_of(longest + 1) & 255 == 128
 
 
 def test_each_answer_of_a_batch_is_counted() -> None:
     histogram = Histogram()
 
-    histogram.add(1_000, 16)
+    histogram.add(1_000, count=16)
     histogram.add(5_000)
 
     assert histogram.total == 17

@@ -1,7 +1,8 @@
 """
-Tests the web page of ``multipaxos attack --lab``, which shows a consensus program's failing run.
+Tests the browser UI (``--lab``) of ``multipaxos attack``, a fault injector for consensus programs.
 
-The user can step through the run, and fork it: change a step, and continue from there.
+The user can step through a failing run, and fork it: change a step, and continue from there.
+The program under test is a wrong solution to the first assignment (milestone) of our Paxos course.
 """
 
 from pathlib import Path

@@ -39,7 +39,7 @@ REPLICATED_SETTINGS = Rules(sessions_max=9)
 CLUSTER_CONFIG = Charter(
     members=tuple(Member(uid=uid, birth=birth) for uid, birth in INITIAL_MEMBERS),
     rules=REPLICATED_SETTINGS,
-    since=0,
+    since=0,  # The link that last changed the configuration.
 )
 FIRST_PROPOSAL_OF_B = ProposalID(2, "B")
 MASTER_B = NewMaster(uid="B", lease_seconds=2.0, bid="bid-of-B")

@@ -1,8 +1,9 @@
 """
 Tests the digest: a running checksum of all changes, which servers compare to detect divergence.
 
-The charter is the replicated membership, which chains of older releases lack. ``FirstRegister`` is
-a state machine with a single value and no keys.
+The charter is the replicated membership, which chains of older releases lack. ``Dictionary`` is the
+key-value state machine, and ``FirstRegister`` has a single value and no keys. An ``Update`` is a
+client's request, first sent while link *since* was in progress.
 """
 
 import pytest
@@ -79,7 +80,10 @@ def test_a_chain_without_members_has_no_digest() -> None:
     ],
 )
 def test_a_state_without_keys_is_hashed_as_a_whole(first: State, second: State) -> None:
-    digests = {digest_after(0, state, (), FirstRegister()) for state in (first, second)}
+    digests = {
+        digest_after(digest=0, state=state, named_keys=(), machine=FirstRegister())
+        for state in (first, second)
+    }
 
     assert len(digests) == 2
 

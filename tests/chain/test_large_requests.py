@@ -2,7 +2,7 @@
 Tests that a large request behaves like any other, although it is encoded and hashed in chunks.
 
 ``measure_if_large`` wraps it in a ``LargeRequest``, which caches its size and keys. The digest is
-the checksum by which servers compare their states. ``from_a`` addresses a message from server A.
+the checksum by which servers compare their states.
 """
 
 from itertools import chain
@@ -142,6 +142,8 @@ def test_a_large_request_has_the_same_wire_format_as_an_ordinary_one(kind: type)
     """Earlier releases must be able to decode the request."""
 
     def envelope_of(command: tuple[str, ...]) -> object:
+        # The metadata is arbitrary: a request's earliest link (since), the microseconds since the
+        # previous link (passed), and the link's id (tag).
         short = Update(request_id=RequestID("b", 1), command=("INCR", "n"), since=1)
         updates = short, Update(request_id=RequestID("c", 2), command=command, since=3)
         link = Updates(updates=updates, passed=4, tag="t")

@@ -2,7 +2,8 @@
 Tests the quota, which refuses exactly those writes that would make the state too large.
 
 The quota is one of the replicated settings (``Rules``) in the cluster's configuration
-(``charter``); 0 disables it. ``pack`` builds a pipeline, and ``pack_conditional`` a transaction.
+(``charter``); 0 disables it. Both built-in state machines, "dictionary" and "register", execute
+Redis commands. An ``Update`` is a client's request, first sent while link *since* was in progress.
 """
 
 from dataclasses import replace
@@ -76,8 +77,8 @@ def test_a_write_that_would_exceed_the_quota_changes_nothing(command: str) -> No
     assert is_over_quota(result)
     assert (effect.snapshot.value, applied_commands(effect)) == (FULL_STATE, ())
     assert (
-        applied_commands(apply(FULL_STATE, arguments, 2)[0])
-        == applied_commands(apply(FULL_STATE, arguments, 0)[0])
+        applied_commands(apply(FULL_STATE, arguments, quota_mib=2)[0])
+        == applied_commands(apply(FULL_STATE, arguments, quota_mib=0)[0])
         == (arguments,)
     )
 
@@ -181,7 +182,7 @@ def test_writes_within_the_quota_do_what_the_machine_does(
 
 
 class Log(StateMachine):
-    """A machine without keys, whose state is nested."""
+    """A state machine with a nested state and no keys. ``forms`` declares its commands."""
 
     kind = "log"
     forms: ClassVar = {"ADD": CommandForm(usage="ADD text", arguments_min=1, arguments_max=1)}

@@ -1,4 +1,4 @@
-"""Fake clusters on loopback for the command-line tests, one for each built-in state machine."""
+"""Fake clusters on loopback for the CLI tests, each named after its built-in state machine."""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -105,7 +105,8 @@ def test_any_command_is_executed(dictionary: LoopbackCluster) -> None:
 
 def test_the_error_for_an_unknown_command_lists_the_known_ones(register: LoopbackCluster) -> None:
     """The list comes from the servers, which may run a custom state machine."""
-    names = ", ".join(Register.forms)
+    command_signatures = Register.forms
+    names = ", ".join(command_signatures)
     check_output(
         register, ["execute", "fly"], f"Unknown command 'FLY'. Known commands: {names}.\n", 2
     )
@@ -183,6 +184,7 @@ def test_the_servers_are_asked_in_the_order_given(register: LoopbackCluster) -> 
 
     check_output(register, ["set", "v", "--via", "C,B"], "done: link 1\n")
 
+    # The handshake names the expected cluster and server.
     assert register.has_received("B", "MULTIPAXOS", "HELLO", "main", "B")
     assert not register.by_uid["A"].received
 

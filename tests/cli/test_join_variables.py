@@ -29,8 +29,8 @@ OTHER_CLUSTER_TOML = (
 @click.command()
 @client_options
 def show(targets: Targets) -> None:
-    """Print the servers that a command would ask, and a piece of advice."""
-    socket_opener(targets.config)  # This loads the keys.
+    """Print the servers that a command would contact, and advice on which command to run next."""
+    socket_opener(targets.config)  # This loads the TLS keys.
     click.echo(",".join(targets.servers))
     click.echo(add_cluster_options("Run 'multipaxos status'."))
 

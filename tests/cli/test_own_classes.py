@@ -32,6 +32,7 @@ THIS_MODULE = "tests.cli.test_own_classes"
 VERSIONS_MODULE = "tests.chain.test_versions"
 PRE_VOTING = ("--with", "tests.strategies.pre_vote:PreVoting")
 SIMULATE = ("simulate", "--seed", "1", "--seconds", "2")
+# The "chain" model has whole servers, and the "roles" model only single-decree Paxos.
 EXPLORE = ("explore", "--model", "chain", "--writes", "1")
 
 
@@ -42,10 +43,11 @@ def run(*arguments: object) -> tuple[int, str]:
 
 
 def test_a_users_messages_are_simulated_drawn_and_explained(tmp_path: Path) -> None:
-    """``PreVoting`` sends PreVote and Willing, which the trace's readers do not know."""
+    """``PreVoting`` sends the messages PreVote and Willing, which our trace tools do not know."""
     trace = tmp_path / "run.ndjson"
+    moderate_faults = ("--faults", "rough")
 
-    assert run(*SIMULATE, "--faults", "rough", *PRE_VOTING, "--trace", trace)[0] == 0
+    assert run(*SIMULATE, *moderate_faults, *PRE_VOTING, "--trace", trace)[0] == 0
 
     assert "Willing link " in run("diagram", trace)[1]
     assert run("conform", trace)[0] == 0
@@ -104,7 +106,7 @@ class ProposesAsNonMember(BaseReplicatedValue):
     """Begins a round although it may not vote."""
 
     def timeout_hurry(self) -> None:
-        """Leave the membership, and then propose anyway."""
+        """Handle the timer "hurry": become a non-member (stranger), and then propose anyway."""
         self.become_stranger()
         self.start_round()
 

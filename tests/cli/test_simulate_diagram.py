@@ -21,12 +21,17 @@ def test_a_violation_at_a_link_without_any_traced_step_is_drawn() -> None:
     run = build_run(plan)
     run.play()
     violation = server_violation(
-        PROMISE_KEPT, 999, "A", 'forgets "x, y: z"', ", which it had accepted"
+        PROMISE_KEPT,
+        link=999,
+        server="A",
+        action='forgets "x, y: z"',
+        why=", which it had accepted",
     )
-    violation = pickle.loads(pickle.dumps(violation))  # noqa: S301 - as from a campaign's worker
-    run.cluster.servers["A"].trace.record("violated", violation.traced)
+    violation = pickle.loads(pickle.dumps(violation))  # noqa: S301 - as from a worker process
+    event_fields = violation.traced
+    run.cluster.servers["A"].trace.record("violated", event_fields)
 
-    drawn = "\n".join(map(str, draw_violation(run.cluster.trace.events, plan, violation, 80)))
+    drawn = "\n".join(map(str, draw_violation(run.cluster.trace.events, plan, violation, width=80)))
 
     assert 'HERE: forgets "x, y: z"' in drawn
     assert "I3 PromiseKept is broken" in drawn
@@ -36,11 +41,11 @@ def test_a_long_reason_for_a_halt_takes_few_rows_whatever_its_punctuation() -> N
     plan = RunPlan(seed=1, seconds=1, faults="none", founded=True, traced=True)
     run = build_run(plan)
     run.play()
-    violation = server_violation(HARMLESS_COPY, None, "A", "halts")
+    violation = server_violation(HARMLESS_COPY, link=None, server="A", action="halts")
     run.cluster.servers["A"].trace.halted("No. 7: full" + " advice" * 100)
     run.cluster.servers["A"].trace.record("violated", violation.traced)
 
-    rows = [*map(str, draw_violation(run.cluster.trace.events, plan, violation, 80))]
+    rows = [*map(str, draw_violation(run.cluster.trace.events, plan, violation, width=80))]
 
     assert any("No. 7: full" in row for row in rows)
     assert sum("advice" in row for row in rows) == 4

@@ -3,8 +3,8 @@ Tests ``FailoverWatcher``, which delivers each change once and in order, across 
 
 A change's position is its link and its index within that link. If no server has the next changes
 any more, the watch reports one change marked ``missed``. The servers are fakes, by default with a
-register (a single value), and the virtual clock starts at 100. A restore replaces the chain by a
-successor chain. A state machine's ``forms`` declare its commands.
+register (a single value), and the virtual clock starts at 100. Restoring a backup replaces the
+chain by a successor chain.
 """
 
 from collections.abc import Sequence
@@ -64,7 +64,7 @@ class Harness:
             session,
             probe_session,
             WatchTarget(key, key or "", wants_bytes=False),
-            WatchPosition(0, 0, END_OF_LINK),
+            WatchPosition(rewind_count=0, link=0, change_index=END_OF_LINK),
         )
 
     def next(self) -> Change:
@@ -145,7 +145,7 @@ def test_closed_connection_is_noticed_at_once(harness: Harness) -> None:
 def test_a_change_from_two_servers_is_reported_once(harness: Harness) -> None:
     harness.set("x", "y")
     harness.next()
-    harness.watcher.position = WatchPosition(0, 2, 0)
+    harness.watcher.position = WatchPosition(rewind_count=0, link=2, change_index=0)
 
     harness.clock.call_later(1, lambda: harness.set("z"))
 
@@ -169,11 +169,10 @@ def test_a_watch_leaves_a_partitioned_server(harness: Harness) -> None:
 def test_progress_from_other_sessions_reveals_a_partitioned_server(harness: Harness) -> None:
     harness.set("x")
     harness.next()
-    harness.cluster.servers[A].partitioned_at_link = harness.cluster.servers[
-        B
-    ].partitioned_at_link = 2
+    for server in (A, B):
+        harness.cluster.servers[server].partitioned_at_link = 2
     harness.set("y")
-    harness.progress.observe(3, C)
+    harness.progress.observe(3, C)  # Another session has seen C at link 3.
 
     assert harness.next() == _change(2, "y")
     assert harness.watcher.source == C
@@ -443,7 +442,7 @@ def test_a_watch_starts_after_a_read(machine: StateMachine | None) -> None:
 
 
 class Counter(StateMachine):
-    """Has no command of the built-in kinds."""
+    """A state machine whose command table (``forms``) has none of the built-in commands."""
 
     kind = "counter"
     forms: ClassVar = {"ADD": CommandForm(usage="ADD")}

@@ -93,11 +93,11 @@ def test_an_abandoned_request_raises_instead_of_returning_an_error() -> None:
     """Other servers may finish the request, so abandoning it must never become its result."""
     apply = partial(
         apply_within_quota,
-        0,
-        PipelinedMachine(MACHINE),
-        populated_state(),
-        padded_transaction("SUNION s:text"),
-        0,
+        quota_mib=0,
+        machine=PipelinedMachine(MACHINE),
+        before=populated_state(),
+        command=padded_transaction("SUNION s:text"),
+        time=0,
     )
 
     with pytest.raises(cost_model.AbandonedError):
@@ -193,7 +193,9 @@ def test_padding_a_request_does_not_evade_the_allocation_limit(
     monkeypatch.setattr(running, "QUICK_COST_MAX", cost_model.COST_BETWEEN_CHECKS)
 
     start_tracing()
-    after, result, _, _ = apply_within_quota(0, PipelinedMachine(MACHINE), state, request, 0)
+    after, result, _, _ = apply_within_quota(
+        quota_mib=0, machine=PipelinedMachine(MACHINE), before=state, command=request, time=0
+    )
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
 
@@ -215,7 +217,11 @@ def test_version_6_charges_no_cost_for_copies(monkeypatch: pytest.MonkeyPatch) -
         (MACHINE.of_version(7), False),
     ):
         _, result, _, _ = apply_within_quota(
-            0, PipelinedMachine(machine), populated_state(), request, 0
+            quota_mib=0,
+            machine=PipelinedMachine(machine),
+            before=populated_state(),
+            command=request,
+            time=0,
         )
 
         assert (result == (0, *[1] * 120)) if succeeds else isinstance(result, Failure)

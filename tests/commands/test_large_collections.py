@@ -4,8 +4,7 @@ How large Redis collections interact with other commands, the quota, storage and
 A collection is a tree of pages. Each page is a hidden entry of the state, and the collection's own
 key holds a header. ``Dictionary`` is the state machine that executes Redis commands. It is
 versioned, and a released version must never change its behavior. The "register" machine also has a
-value without a key. ``ends`` returns a state's expiry times, and ``set_rules`` presets a cluster's
-state and replicated settings. Cost is a deterministic estimate of processor time.
+value without a key. Cost is a deterministic estimate of processor time.
 """
 
 from contextlib import closing
@@ -103,7 +102,8 @@ def test_pages_are_not_visible_as_keys() -> None:
 
     assert results[:4] == (names, 5, ("0", names), ("0", ("list",)))
     assert results[4] in names
-    assert (MACHINE.summary(state), MACHINE.ends(state)) == ("5 keys", [(5000, "set")])
+    expiry_times = MACHINE.ends(state)
+    assert (MACHINE.summary(state), expiry_times) == ("5 keys", [(5000, "set")])
 
 
 @pytest.mark.parametrize("line", ["GET list", "APPEND set x", "INCR hash", "SET zset 1 GET"])
@@ -148,7 +148,7 @@ def test_a_removed_collection_leaves_no_page(lines: list[str]) -> None:
 
 
 def test_flushdb_deletes_a_collection_even_if_a_read_lock_names_it() -> None:
-    """A revoked read lock survives a flush, but a header must not survive without its pages."""
+    """FLUSHDB keeps the keys of our client's read locks. It must keep no header without pages."""
     held_lock_value = '{"holder": "ann", "hold": "5f"}'
     state, _ = MACHINE.apply(
         populated_state(300), ("SET", "list#readers/a", held_lock_value, "EX", "5")
@@ -187,7 +187,7 @@ def test_a_renamed_or_copied_collection_keeps_its_expiry() -> None:
 
 @pytest.mark.no_coverage
 def test_the_fingerprint_shows_each_change() -> None:
-    """The second HSET changes neither the number of elements nor the number of bytes."""
+    """FINGERPRINT hashes a value. The second HSET changes neither element count nor size."""
     _, (before, _, same, _, after) = apply_lines(
         populated_state(LARGE_COUNT),
         *["FINGERPRINT hash", "HSET hash 7 7", "FINGERPRINT hash", "HSET hash 7 8"],
@@ -264,7 +264,8 @@ def with_stream(state: Entries) -> Entries:
 
 
 def first_save(value: Entries) -> Save:
-    """Return the save of a chain at version 7 that has this *value*."""
+    """Return the first disk write of a chain with state *value* and state machine version 7."""
+    # This command stores the initial settings and members.
     begin = saves.command_link("MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=7", "A:b")
     state = saves.save_after(saves.initial_state(), begin).state
     return Save(state=replace(state, snapshot=replace(state.snapshot, value=value)))
@@ -367,7 +368,8 @@ def test_a_backup_reports_a_collection_as_one_entry() -> None:
     assert header.entries == len(state) > 5
     assert describe_backup(header).endswith("with 5 entries")
     assert header_as_dict(header)["entries"] == 5
-    assert "pages" not in header_as_dict(header)["rules"]
+    replicated_settings = header_as_dict(header)["rules"]
+    assert "pages" not in replicated_settings
 
 
 @pytest.mark.parametrize("version", [3, 4, 5])

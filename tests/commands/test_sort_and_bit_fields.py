@@ -100,7 +100,7 @@ def test_a_by_or_get_pattern_needs_permission_for_its_prefix(
 
 
 def test_merging_a_scripts_writes_moves_none_before_a_sort() -> None:
-    """Writes to one key are merged, but other servers must sort the data that the script sorted."""
+    """Replication merges a Lua script's writes to one key, but SORT must see the same data."""
     keyspace = ScriptKeyspace(MACHINE, measure_state(MACHINE.initial()))
     lines = ["RPUSH l 1", "HSET h1 f old", "SORT l GET h*->f STORE out"]
     for line in lines + ["HSET h1 f new"] * UNMERGED_WRITES_MAX:

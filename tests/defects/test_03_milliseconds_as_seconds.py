@@ -1,7 +1,8 @@
 """
 Defect 3 of the original: milliseconds were passed where seconds were expected.
 
-"The original" is the example program of "Understanding Paxos", on which this project is based.
+"The original" is the example program of "Understanding Paxos", on which this project is based. With
+``manual=True``, the simulated network holds each message until the test delivers it.
 """
 
 from dataclasses import fields
@@ -34,7 +35,8 @@ def test_a_lost_accept_is_repeated_after_a_second() -> None:
     assert before == first
     assert len(cluster.sent(Accept, by="A")) == 2 * first
     cluster.deliver("A->B", Accept)
-    assert 1 in cluster.invariants.chosen
+    chosen_links = cluster.invariants.chosen
+    assert 1 in chosen_links
 
 
 def test_the_real_clock_takes_seconds() -> None:

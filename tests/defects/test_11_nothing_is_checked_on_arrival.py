@@ -38,10 +38,10 @@ BOOTSTRAP_LINK = Founding(
 SYNC_ENVELOPE = Envelope(
     cluster=CLUSTER,
     chain_id=FOUNDED_CHAIN,
-    instance=1,
+    instance=1,  # The link number.
     sender="A",
     receiver="B",
-    message=Sync(votes_from=0),
+    message=Sync(votes_from=0),  # The sender may vote from link 0 on.
 )
 
 
@@ -166,7 +166,7 @@ def test_a_forged_catch_up_moves_no_server(forger: tuple[str, int]) -> None:
 
 
 def test_a_message_of_another_chain_is_refused() -> None:
-    cluster = RecordingCluster(manual=True)
+    cluster = RecordingCluster(manual=True)  # Only the test delivers messages.
     cluster.start()
     before = cluster.servers["B"].disk.state
 

@@ -38,8 +38,9 @@ def test_a_nack_of_an_earlier_round_does_not_count() -> None:
     cluster.deliver("C->B", Prepare)
     cluster.deliver("A->B", Prepare)
     cluster.deliver("A->C", Prepare)
-    late = cluster.manual.find("B", "A", "Nack")
-    cluster.manual.duplicate(late)
+    network = cluster.manual
+    late_nack = network.find("B", "A", "Nack")
+    network.duplicate(late_nack)
     cluster.deliver("B->A", Nack)
     cluster.deliver("C->A", Nack)
     cluster.run_for(cluster.settings.backoff_seconds_min)
@@ -51,7 +52,7 @@ def test_a_nack_of_an_earlier_round_does_not_count() -> None:
         Nack(acceptor="C", proposal_id=second, promised_id=ProposalID(9, "C")),
         instance=1,
     )
-    cluster.manual.deliver(late)
+    network.deliver(late_nack)
     cluster.deliver("A->B", Prepare)
     cluster.deliver("B->A", Promise)
     cluster.deliver("A->B", Accept)

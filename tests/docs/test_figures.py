@@ -2,6 +2,7 @@
 The intervals, limits and line counts in the manual's prose match the code.
 
 The instruments are the tools for testing and study, and the lab is their browser interface.
+"Embedding" means running a server inside an application.
 """
 
 import re
@@ -49,6 +50,7 @@ def count_lines(*folders: str) -> int:
 def test_the_documents_say_how_large_each_part_is() -> None:
     lab = count_lines("src/multipaxos/instruments/lab")
     instruments = count_lines("src/multipaxos/instruments")
+    # The replicated log, its protocol extensions, and its optimizations.
     protocol = count_lines(*(f"src/multipaxos/{name}" for name in ("chain", "strategies", "speed")))
     sizes = {
         "all of multi-Paxos in # lines": count_lines("example") - count_lines("example/store"),

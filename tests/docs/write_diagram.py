@@ -1,4 +1,4 @@
-"""Draws the manual's sequence diagram of one write, from a simulated, bootstrapped cluster."""
+"""Draws the documentation's sequence diagram of one write, from a simulated cluster."""
 
 from multipaxos.instruments.diagram import text_diagram
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -6,6 +6,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
 def diagram_of_a_write() -> str:
     """Return the diagram of one write through A, with its messages delivered in a fixed order."""
+    # The cluster starts bootstrapped (founded), and its network holds all messages (manual).
     cluster = SimulatedCluster(manual=True, founded=True)
     cluster.start()
     _deliver_all(cluster)
@@ -24,8 +25,9 @@ def diagram_of_a_write() -> str:
 
 
 def _deliver_all(cluster: SimulatedCluster) -> None:
-    while cluster.manual.held:
-        cluster.manual.deliver(cluster.manual.held[0])
+    network = cluster.manual
+    while network.held:
+        network.deliver(network.held[0])
 
 
 def _draw_update(cluster: SimulatedCluster, *deliveries: str) -> str:

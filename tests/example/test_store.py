@@ -38,7 +38,7 @@ class StoreCluster(ExampleCluster):
     def __init__(self, seed: int = 0, edit: Edit | None = None, *, master: bool = False) -> None:
         example = load_example(edit, with_store=True)
         server_class = example.MasterServer if master else example.Server
-        bases = (example.Reads, server_class)
+        bases = (example.Reads, server_class)  # Reads is the mixin of step 3.
         super().__init__(example, type("StoreServer", bases, {}), "ABC", seed, None)
         self.start()
 

@@ -1,9 +1,11 @@
 """
 Parts of the model checker for whole servers: lease timers, client history and trace replay.
 
-The model has no clock. It only tracks which lease timers must expire before which others. The
-invariant OneReader allows only one lease holder at a time. ``case_for_bug`` returns the model with
-the named bug injected.
+The model has no clock. It only tracks which lease timers must expire before which others. Servers,
+client calls, timer states and timer updates are all identified by numbers.
+
+Invariants have a number and a name: "I10 OneReader" allows only one lease holder at a time.
+``case_for_bug`` returns the model with the named bug injected.
 """
 
 import pytest
@@ -111,14 +113,14 @@ def test_cancelling_a_followers_lease_timer_ends_no_master_timer() -> None:
 def test_a_read_that_follows_a_write_must_see_it() -> None:
     bounds = ChainBounds(writes=1, reads=1)
     write, read = (request_id for _, request_id, _ in bounds.requests)
-    written = RunHistory(calls=initial_calls(bounds)).with_call(0, 1)
+    written = RunHistory(calls=initial_calls(bounds)).with_call(call=0, server=1)
     acknowledged = written.with_answer(
         0, Answer(request_id=write, outcome=Chosen(link=1, result=None))
     )
     stale = Answer(request_id=read, outcome=Chosen(link=0, result=None))
 
-    after = acknowledged.with_call(1, 0).with_answer(1, stale)
-    concurrent = written.with_call(1, 0).with_answer(1, stale)
+    after = acknowledged.with_call(call=1, server=0).with_answer(1, stale)
+    concurrent = written.with_call(call=1, server=0).with_answer(1, stale)
 
     violation = find_linearizability_violation(after, bounds)
     assert violation is not None
@@ -132,18 +134,19 @@ def test_a_client_retries_only_at_another_server() -> None:
     bounds = ChainBounds(writes=1, retries=1)
     history = RunHistory(calls=initial_calls(bounds))
 
-    called = history.with_call(0, 1)
-    retried = called.with_call(0, 0)
+    called = history.with_call(call=0, server=1)
+    retried = called.with_call(call=0, server=0)
 
-    assert history.may_call(0, 1, bounds, 1)
-    assert not history.may_call(0, 0, bounds, 1)
-    assert called.may_call(0, 0, bounds, 1)
-    assert not called.may_call(0, 1, bounds, 1)
-    assert not retried.may_call(0, 0, bounds, 1)
+    assert history.may_call(call=0, server=1, bounds=bounds, first_server=1)
+    assert not history.may_call(call=0, server=0, bounds=bounds, first_server=1)
+    assert called.may_call(call=0, server=0, bounds=bounds, first_server=1)
+    assert not called.may_call(call=0, server=1, bounds=bounds, first_server=1)
+    assert not retried.may_call(call=0, server=0, bounds=bounds, first_server=1)
     assert retried.retries == 1
 
 
 def test_a_counterexample_is_replayed_as_a_trace() -> None:
+    """With this bug, a master counts its lease from when it learns of its election."""
     case = case_for_bug("lease-from-learning")
     result = find_counterexample("lease-from-learning")
 

@@ -135,7 +135,7 @@ def test_quorums_without_a_common_acceptor_are_named() -> None:
 
 @pytest.mark.parametrize("bug", [None, *ROLE_BUGS], ids=lambda bug: bug.name if bug else "correct")
 def test_reduced_and_unreduced_searches_agree(bug: Bug | None) -> None:
-    correct = replace(BUGS["own-value"], roles=None)
+    correct = replace(BUGS["own-value"], roles=None)  # Any bug, without its faulty role classes.
     bounds = RoleBounds(servers=2, crashes=1)
 
     for checked in (INVARIANT_NAMES, [AGREEMENT]):

@@ -33,8 +33,8 @@ from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, State, StateMachine, apply_safely
 
-REGISTER = Register()
-DICTIONARY = Dictionary()
+REGISTER = Register()  # The default state machine. Its commands here take no key.
+DICTIONARY = Dictionary()  # The key-value state machine.
 
 
 def call(
@@ -768,7 +768,7 @@ def test_an_append_keeps_its_size_limit_when_unobserved_values_are_merged() -> N
     [
         [("SETRANGE", "k", "0", "x"), ("GET", "k")],
         [("GETRANGE", "k", "1", "2")],
-        [("FINGERPRINT", "k")],
+        [("FINGERPRINT", "k")],  # It returns a hash of the value.
     ],
 )
 def test_a_partly_observed_string_is_not_treated_as_unobserved(

@@ -116,13 +116,16 @@ def test_a_variable_replaces_its_argument_but_must_not_differ(
 
 
 def test_a_lone_localhost_keeps_a_private_secret_of_its_own() -> None:
-    first, again = (read_settings("localhost", None, None, None) for _ in range(2))
+    first, again = (
+        read_settings("localhost", me=None, secret=None, directory=None) for _ in range(2)
+    )
 
     assert first == again
     assert first.directory == Path(".multipaxos").absolute()
     assert Path(".multipaxos/secret").stat().st_mode & 0o077 == 0
     assert Path(".multipaxos/.gitignore").read_text() == "*\n"
-    assert read_settings("localhost", None, None, "other").secrets != first.secrets
+    elsewhere = read_settings("localhost", me=None, secret=None, directory="other")
+    assert elsewhere.secrets != first.secrets
 
 
 def test_the_names_of_servers_never_change() -> None:
@@ -189,6 +192,7 @@ def test_replicas_trust_each_other_at_each_step_of_a_secret_rotation(
 
 
 def test_the_configuration_is_secured_and_pins_the_machine_version() -> None:
+    """``hold_version`` prevents automatic upgrades of the state machine's version."""
     settings = JoinSettings(
         entries=(Entry("app-0"),), me=None, secrets=(OLD_SECRET,), directory=Path.cwd()
     )

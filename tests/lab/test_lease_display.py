@@ -1,5 +1,5 @@
 """
-The Paxos visualizer draws a master's lease for as long as its holder believes it valid.
+The lab, our Paxos visualizer, draws a master's lease for as long as its holder believes it valid.
 
 A correct master counts its lease from its bid, the request to become master. Scenario 14b has a
 deliberate bug: the master counts from when it learns that it has won.

@@ -3,10 +3,8 @@ Tests of ``multipaxos conform``, which checks real servers' traces against the i
 
 Its report numbers the invariants (I9, I10, ...), and says "not judged" for those it could not
 check. OneReader means that at most one server at a time serves reads under a lease. ``--edn``
-exports a Jepsen history. A server hands busy connections off to its I/O worker, which batches their
-requests.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+exports a Jepsen history. Commands without a key, and ``propose`` (a write), use the cluster's one
+keyless value.
 """
 
 import socket
@@ -28,6 +26,7 @@ from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.trace import check_trace, parse_line
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
@@ -103,6 +102,7 @@ def test_killed_servers_and_their_clients_keep_every_invariant(
 
 @pytest.mark.skipif(sys.platform != "linux", reason="workers need Linux")
 def test_a_traced_server_batches_writes_and_reads_and_stays_linearizable(tmp_path: Path) -> None:
+    """A server hands busy connections off to its I/O worker, which batches their requests."""
     cluster = TracedCluster(tmp_path, master=True)
     with ExitStack() as stack:
         stack.callback(cluster.close)

@@ -5,7 +5,8 @@ The tests follow the console sessions of its guides (READMEs), and inject bad in
 failures. The store is a key-value store built on the example. "Defect N" is a known bug of the
 original code from "Understanding Paxos", as numbered in tests/defects.
 
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server, and ``unforked``
+turns that off.
 """
 
 import json
@@ -190,6 +191,7 @@ def test_the_store_keeps_text_and_refuses_what_does_not_fit(example: ExampleCopy
 
 
 def test_the_console_shows_the_lines_of_the_guide(example: ExampleCopy) -> None:
+    """Only ``--verbose`` shows Sync, the periodic report of a server's link number."""
     example.start("A", "--verbose")
     example.start("B")
 

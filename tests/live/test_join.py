@@ -273,6 +273,7 @@ until_it_works(lambda: settings.get("colour"))
         "-c", PROGRAM_PREAMBLE + program, peers=f"{local_address},{missing}", me=local_address
     )
 
+    # "No memory" means no saved state, and "ip-1-" begins the server id derived from the address.
     process.wait_for("it has no memory yet, and is waiting for ip-1-")
     process.wait_for(f"{missing}: Connection refused")
     process.interrupt()
@@ -344,6 +345,7 @@ def test_a_deployment_replaces_the_server_once_the_old_process_has_gone(machine:
         )
 
         assert ('"release": "99.0"' in output) == bool(path)
+        # The state machine's version is pinned, so that a rollback stays possible.
         assert '"holds_version": true' in output
 
 

@@ -102,7 +102,7 @@ def test_a_hostile_script_does_not_keep_others_waiting(lab: RunningLab) -> None:
     hostile = "servers A B C D E F G H I\nfaults cruel 600s\nclients 8 8 600s\nadvance 600s\n"
 
     status, answer = lab.call_api("play", {"script": hostile})
-    after = lab.call_api("catalogue", {})
+    after = lab.call_api("catalogue", {})  # Any other API call would do.
 
     assert status == 400
     assert "too long for the lab" in answer["error"]

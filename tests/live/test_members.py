@@ -3,8 +3,7 @@ Membership changes on real servers, and recovery after a majority is permanently
 
 ``multipaxos recover`` (``go_on_alone`` in the client) forces a new cluster from one survivor. That
 starts a successor chain, and the old chain is "given up". *config_uids* names the servers that a
-process finds in its configuration file. Rules are replicated settings. ``founding_grace_seconds``
-is how long an empty server waits to hear of an existing cluster before it bootstraps a new one.
+process finds in its configuration file, and ``--via`` the servers that a command contacts.
 """
 
 import asyncio
@@ -180,7 +179,9 @@ def test_servers_rejoin_despite_outdated_configuration_files(cluster: ResizableC
     cluster.processes["A"].kill()
     for file in state.glob("A*"):
         file.unlink()
-    cluster.settings["founding_grace_seconds"] = WAIT_SECONDS_MAX  # The machine may be busy.
+    # An empty server waits this long to hear of an existing cluster before it bootstraps a new
+    # cluster. The test machine may be busy.
+    cluster.settings["founding_grace_seconds"] = WAIT_SECONDS_MAX
     cluster.start("A", config_uids="A")
 
     with connect(str(cluster.servers["A"].client), timeout_seconds=WAIT_SECONDS_MAX) as store:
@@ -219,11 +220,13 @@ def test_an_embedded_server_lists_and_changes_the_members(tmp_path: Path) -> Non
                 await store.add_member("C", peer="nowhere", client=client, force=True)
             await store.add_member("B", peer=peer, client=client)
             assert [member.votes for member in await store.members()] == [True, False]
+            # B is "expected": it was added, but does not vote yet.
             with pytest.raises(CommandError, match="B is expected already"):
                 await store.add_member("B", peer=peer, client=client)
             await store.remove_member("B")
             await store.set_rule("sessions_max", 2000)
-            assert (await store.rules())["sessions_max"] == 2000
+            replicated_settings = await store.rules()
+            assert replicated_settings["sessions_max"] == 2000
             assert await store.get() == "x"
 
     asyncio.run(main())

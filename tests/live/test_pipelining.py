@@ -2,8 +2,8 @@
 Pipelining: real servers with a round trip of 40 ms keep many links in flight.
 
 A server "accepts early" when it votes on a link before the previous link is decided.
-``tools.storm`` provides the faults and a load of increments; ``load.finish`` verifies the counters.
-``--plain`` runs textbook Paxos, without optimizations.
+``tools.storm``, our chaos test, provides the faults and a load that increments ``COUNTERS`` keys,
+which ``load.finish`` verifies. ``--plain`` runs textbook Paxos, without optimizations.
 """
 
 from collections.abc import Iterator, Sequence

@@ -3,7 +3,6 @@ Rolling upgrades from older releases while clients write, and disks rolled back 
 
 The older releases are unpacked from git. Rules are the cluster's replicated settings. The rule
 ``machine_version``, the state machine's version, rises once every server has been upgraded.
-``session.hold`` creates a key that lives as long as the session's lease.
 """
 
 import atexit
@@ -130,6 +129,7 @@ def run_proxy_workload(path: str, rounds: list[int], stop_requested: Event) -> N
 
 
 def test_an_old_proxy_serves_its_clients_throughout_an_upgrade(tmp_path: Path) -> None:
+    """Our Redis proxy stays at release 0.6, while the servers behind it are upgraded."""
     cluster = LiveCluster(tmp_path, master=True)
     path = str(tmp_path / "s")
     old_program = program_at_commit(RELEASE_0_6_COMMIT, tmp_path)
@@ -192,6 +192,7 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
         assert clients["B"].set("large", large)
         session = Session(connect(cluster.addresses, timeout_seconds=60), lease_seconds=3600)
         lock = Lock(session, key="job")
+        # These keys are ephemeral: they live as long as the session's lease.
         assert all(session.hold(f"held/{number}") for number in range(20))
         for uid in "BC":
             session.renew()

@@ -39,9 +39,9 @@ EXIT_CODES = {
     "simulate --seed 1 --seconds 1 --storage log": 0,
     "simulate --runs 2 --jobs 2 --seconds 1": 0,
     "diagram run.jsonl": 0,
-    "conform run.jsonl": 0,
-    "explore --bug forgetful-acceptor": 1,
-    "lab --save run.html run.jsonl": 0,
+    "conform run.jsonl": 0,  # Checks a trace against the invariants.
+    "explore --bug forgetful-acceptor": 1,  # The model checker finds an injected bug.
+    "lab --save run.html run.jsonl": 0,  # Exports a trace with the browser UI.
     "practice start quorum": 0,
     "practice check quorum": 1,
     "example my-paxos": 0,
@@ -133,7 +133,7 @@ def windows(wine, tmp_path):  # noqa: ARG001
 
 def has_wine_kept_the_port(printed):
     """
-    Tell whether a server has *printed* that its port is taken, and only Wine itself has that port.
+    Return whether a server has *printed* that its port is taken, and only Wine has that port.
 
     Wine 8 sometimes never closes the UDP socket of a process that was killed while it used it.
     """

@@ -78,12 +78,12 @@ def check_p2b(cluster: Cluster) -> None:
 
 def check_p2c(cluster: Cluster) -> None:
     """P2c, 2.2: every issued proposal has a quorum that makes its value safe."""
+    acceptors = sorted(cluster.quorums.acceptors)
+    phase_1_quorum_size = cluster.quorums.promise_size
     for accept in cluster.history.issued:
         assert any(
             quorum_makes_safe(accept, quorum, cluster.history)
-            for quorum in itertools.combinations(
-                sorted(cluster.quorums.acceptors), cluster.quorums.promise_size
-            )
+            for quorum in itertools.combinations(acceptors, phase_1_quorum_size)
         ), "P2c: no quorum makes the value of a proposal safe"
 
 

@@ -5,7 +5,8 @@ Tests of Flexible Paxos (Howard, Malkhi, Spiegelman, 2016).
 phase 2 quorum.
 
 ``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
-test delivers them; ``deliver_all("AB")`` delivers only those between A and B.
+test delivers them; ``deliver_all("AB")`` delivers only those between A and B. ``history.issued``
+lists the Accept requests that were sent.
 """
 
 import itertools

@@ -23,6 +23,7 @@ from multipaxos.instruments.practice.checking import check_solution
 SOLUTIONS = Path(__file__).with_name("solutions")
 
 SCREEN_LINES = 24
+# Internal terms that students have not learned, and that no report may contain.
 UNTAUGHT_TERMS = r"\bI\d|Sync|CatchUp|SET|chain|timer|resolve|invariant|snapshot|session"
 
 MISTAKES = {
@@ -131,6 +132,7 @@ MISTAKES = {
         ),
         ("0.005 * 2**proposer.lost_rounds", "0.1", "", "more time"),
     ],
+    # Deduplication of retried requests.
     "once": [
         ("known is None or known.sequence < request.sequence", "True", "I9", "original result"),
         (
@@ -167,6 +169,7 @@ MISTAKES = {
         ),
         ("server.refuse_rivals(server.lease_seconds)", "pass", "I10", "whole lease"),
     ],
+    # Catch-up of a lagging server.
     "behind": [
         (
             "if link > server.link:\n        server.install",

@@ -65,7 +65,7 @@ def test_a_script_and_a_collection_take_a_large_value() -> None:
 
 @pytest.mark.slow
 def test_a_set_of_few_long_members_can_be_scanned() -> None:
-    """Reading the whole set would exceed the cost limit of one command."""
+    """Reading the whole set would exceed the limit on one command's estimated processor time."""
     client = with_raw_replies(Cluster(uids="A").connect())
     cursor = b"0"
     found = []

@@ -25,7 +25,9 @@ def test_an_uncontended_lock_takes_two_commands_that_are_batched_across_tasks() 
                 pass
 
         await lock_and_unlock(0)
-        command_names = [proposal[3] for proposal in cluster.servers[A].proposals()]
+        command_names = [
+            name for _client, _sequence, _earliest_link, name, *_ in cluster.servers[A].proposals()
+        ]
         assert command_names == ["ACQUIRE", "RELEASE"]
 
         await asyncio.gather(*map(lock_and_unlock, range(CONCURRENT_CALLS_MAX)))
@@ -38,7 +40,7 @@ def test_an_uncontended_lock_takes_two_commands_that_are_batched_across_tasks() 
 
 @pytest.mark.slow
 def test_a_renewal_overtakes_a_thousand_hung_calls() -> None:
-    """Each admitted call needs its own connection, because it has its own timeout."""
+    """CONCURRENT_CALLS_MAX calls are sent, each on its own connection to have its own timeout."""
 
     async def main(cluster: SocketCluster, store: Any) -> None:
         server = cluster.servers[A]
@@ -50,6 +52,7 @@ def test_a_renewal_overtakes_a_thousand_hung_calls() -> None:
         while server.scripted_replies:  # noqa: ASYNC110 - other threads serve the requests
             await asyncio.sleep(0)
 
+        # Renew the held lock's lease now, instead of waiting until that is due.
         await held_lock.runner.run_job(
             lambda job: held_lock.leases.renew(held_lock.leases.held_leases, job)
         )

@@ -405,7 +405,7 @@ def test_the_item_of_a_dead_worker_goes_to_another(simulation: RecipeSimulation)
     item = simulation.run(second.value, partial(second.take, timeout_seconds=2.5))
 
     assert (item.number, item.text) == (taken.number, "work")
-    assert item.token > taken.token
+    assert item.token > taken.token  # The fencing token.
     assert simulation.run(second.value, second.length) == 1
     assert simulation.run(second.value, partial(second.done, item))
     assert simulation.run(second.value, second.length) == 0

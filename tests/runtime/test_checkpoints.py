@@ -88,6 +88,7 @@ def test_flushing_many_keys_writes_only_what_is_left(tmp_path: Path) -> None:
     state = save_links(tmp_path, links)
 
     assert checkpoint_link(tmp_path) == state.instance - 1
+    # The checkpoint's entries are stored in this range of blocks.
     assert query_rows(tmp_path, "SELECT blocks_until - blocks_from FROM snapshot") == [0]
     assert reload_state(tmp_path) == state
 
@@ -103,6 +104,7 @@ def test_a_change_of_members_or_settings_needs_no_checkpoint(tmp_path: Path) -> 
         state = save_links(directory, links[:count])
 
         assert (checkpoint_link(directory), reload_state(directory)) == (instance, state)
+        # Version 4 of the state machine encodes this value differently.
         assert (state.snapshot.value["k"] == "\0") == (count == 3)
 
 
@@ -137,7 +139,7 @@ def test_a_catch_up_is_saved_as_a_snapshot(tmp_path: Path) -> None:
 
 
 def test_several_links_of_one_event_are_saved_together(tmp_path: Path) -> None:
-    """A single server can decide several links at once."""
+    """A single server can decide several links at once. ``Nothing`` is a no-op link."""
     save = save_after(
         initial_state(), set_link("k", "v"), Nothing(), set_link("k", "w", sequence=2)
     )
@@ -201,11 +203,12 @@ updates = st.builds(
     Update,
     request_id=st.builds(RequestID, st.sampled_from("abcde"), st.integers(1, 9)),
     command=commands,
-    since=st.integers(0, 9),
+    since=st.integers(0, 9),  # The link in progress when the request was first sent.
 )
 links = (
     st.builds(Updates, updates=st.lists(updates, max_size=3).map(tuple))
     | st.just(Nothing())
+    # A bid is the id of a proposal to become master.
     | st.builds(NewMaster, uid=st.sampled_from("AB"), lease_seconds=st.just(2.0), bid=st.just("x"))
 )
 

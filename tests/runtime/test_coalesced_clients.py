@@ -6,7 +6,7 @@ preceded by its length. The result RESEND_ALONE tells a caller to retry outside 
 
 A ManualServer holds each request as pending until the test calls ``answer`` with its outcome.
 ``request`` encodes a command in RESP, and ``transport.take`` returns the bytes written since its
-last call.
+last call. The state machine, ``Register``, holds one value, so the commands here have no key.
 """
 
 import json
@@ -28,7 +28,10 @@ from multipaxos.machines.texts import value_from_bytes
 def batch_request(*commands: object, text: str | None = None) -> bytes:
     """Encode a batch of *commands*, or use *text* in place of their JSON."""
     arguments = ("MULTIPAXOS", "TOGETHER", json.dumps(commands) if text is None else text)
-    return request("MULTIPAXOS", "PROPOSE", "c", "7", "3", *arguments)
+    client_id = "c"
+    sequence = "7"
+    earliest_link = "3"
+    return request("MULTIPAXOS", "PROPOSE", client_id, sequence, earliest_link, *arguments)
 
 
 def test_commands_of_many_callers_are_one_request_of_one_client() -> None:

@@ -176,7 +176,9 @@ def test_a_command_visits_only_what_it_changes(monkeypatch: pytest.MonkeyPatch) 
         monkeypatch.setattr(module, name, lambda *a, real=real: (visits.append(a), real(*a))[1])
 
     for command in (("BOOK", "new", "é"), ("BOOK", "7", "1"), ("SHOW", "7")):
-        sized, *_ = apply_within_quota(0, machine, sized, command, 0)
+        sized, *_ = apply_within_quota(
+            quota_mib=0, machine=machine, before=sized, command=command, time=0
+        )
 
     assert machine.summary(sized.state) == "5001 keys"
     assert len(visits) < 20
@@ -243,6 +245,7 @@ def test_a_version_switch_whose_conversion_fails_is_refused(
 
     assert "must be a Map" in cluster.switch_version().text
     assert "'9.90'" in cluster.switch_version(("BOOK", "1A", "9.90")).text
+    # The 0 is the link of the configuration's last change.
     assert cluster.ask("MULTIPAXOS RULES SET 0 quota_mib 5")[1] == "true"
     cluster.deploy(FixedConversion, "ABC")
     assert cluster.ask("SHOW 1A") == "9.90"
@@ -306,7 +309,7 @@ def test_a_server_warns_once_of_a_read_that_changes_the_state() -> None:
 
 
 def test_a_key_cannot_be_watched_without_a_changes_method() -> None:
-    """The watch would never report a change."""
+    """The watch (of key 1A, from link 0 and change 0) would never report a change."""
     cluster = Cluster(uids="A", options={"state": f"{__name__}:WithoutChanges"})
 
     assert "no method `changes`" in str(cluster.ask("MULTIPAXOS WATCH 0 0 1A"))

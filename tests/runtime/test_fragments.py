@@ -3,8 +3,8 @@ Peer messages that exceed the MTU but fit a UDP datagram need only one working t
 
 They go over TCP while the peer acknowledges them, and otherwise as fragmented datagrams.
 
-MessengerHarness is server A's peer transport on fake sockets. ``from_a`` and ``to_a`` build
-messages from A to B and from B to A, and ``last_attempt`` is A's latest attempt to connect.
+MessengerHarness is server A's peer transport on fake sockets, and ``last_attempt`` is its latest
+attempt to connect to B. ``accept_message(size)`` builds a Paxos Accept of about that many bytes.
 """
 
 import socket
@@ -32,9 +32,9 @@ def open_connection(server, answer=ACK_BYTE):
     return connection
 
 
-@pytest.mark.parametrize("keys", [NO_KEY, (NEW_KEY,)])
-def test_while_tcp_works_every_datagram_fits_the_smallest_mtu(keys):
-    server = MessengerHarness(keys=keys)
+@pytest.mark.parametrize("encryption_keys", [NO_KEY, (NEW_KEY,)])
+def test_while_tcp_works_every_datagram_fits_the_smallest_mtu(encryption_keys):
+    server = MessengerHarness(keys=encryption_keys)
     server.receive(to_a())
     connection = open_connection(server)
 

@@ -47,6 +47,7 @@ def monitored_socket() -> Iterator[tuple[AcceptedSocket, Clock]]:
         AcceptedSocket(fileno=listener.accept()[0].detach()) as accepted,
     ):
         clock: Any = Clock()
+        # A fake of Twisted's listening port, which calls ``transport`` with each accepted socket.
         port = SimpleNamespace(transport=lambda _: None)
         clock.logged = []
         Keepalive(clock, lambda _, text, **_fields: clock.logged.append(text)).watch_port(port)

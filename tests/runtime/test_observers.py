@@ -24,10 +24,11 @@ class TimerObserver(TimerFiredObserver):
 
 
 def test_observers_are_called_in_order() -> None:
-    """The trace comes first, in case a later observer fails."""
+    """A server lists its event recorder first, in case a later observer fails."""
     log: list[str] = []
     observers: Any = Observers(TimerFiredObserver("first", log), TimerObserver("second", log))
 
+    # The timer's name is arbitrary.
     observers.timer_fired("sync")
     observers.timer_set("sync", 1)
 

@@ -17,7 +17,7 @@ MUTUAL_TLS = replace(TLS, client_ca_file=Path("ca.crt"))
 def options(
     host: str = "10.0.0.1", *, listen: str | None = None, **config_fields: object
 ) -> ServerOptions:
-    """Return the options of one of two servers at *host*."""
+    """Return the options of one of two servers at *host*. *listen* overrides its bind address."""
     servers = {
         uid: ServerConfig(
             uid=uid, peer=Address(host=host, port=port), client=Address(host=host, port=port + 1)
@@ -55,7 +55,7 @@ def test_the_warning_names_only_the_missing_settings(
 
 
 def test_a_secured_server_does_not_warn() -> None:
-    key = Path("key")
+    key = Path("key")  # The shared secret that secures the traffic between servers.
 
     assert security_warning(options(cluster_key_file=key, client_password="x", tls=TLS)) is None
     assert security_warning(options(cluster_key_file=key, tls=MUTUAL_TLS)) is None

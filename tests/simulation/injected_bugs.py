@@ -95,17 +95,19 @@ def replicate_users_once_after_restore(
     original: Method, reloader: UsersReloader, charter: Charter
 ) -> bool:
     """Let a restored chain keep the users of the host that proposes first."""
-    is_restored = "." in vars(reloader)["_replica"].chain_id
+    is_restored = "." in vars(reloader)["_replica"].chain_id  # A restore adds a dotted suffix.
     return original(reloader, charter) and not (is_restored and charter.users)
 
 
 def recover_in_place(original: Method, server: Recovering) -> None:
-    """Change the members without skipping links, so that a replay misses the change."""
+    """Force a new cluster after quorum loss without skipping links, so a replay misses it."""
 
     def install_in_place(_instance: int, founding: Founding, snapshot: Snapshot) -> None:
         assert snapshot.charter is not None
-        server.founding, server.chain_id = founding, founding.chain_id
-        server.votes_from = server.instance
+        server.founding = founding
+        server.chain_id = founding.chain_id
+        link_in_progress = server.instance
+        server.votes_from = link_in_progress
         charter = replace(snapshot.charter, since=server.instance - 1)
         server.advance_instance(server.instance, replace(snapshot, charter=charter), learned=None)
 
@@ -151,6 +153,7 @@ def take_promise_for_vote(
     original: Method, server: DistinguishedLearner, envelope: Envelope
 ) -> None:
     """Learn the accepted value even if this server only promised the deciding proposal."""
+    # ``decided_by`` is a piggybacked hint: the id of the proposal that decided the previous link.
     state = server.paxos.state
     if envelope.decided_by == state.promised_id and state.accepted_value is not None:
         envelope = replace(envelope, decided_by=state.accepted_id)
@@ -176,6 +179,7 @@ INJECTED_BUGS = {
     "long read at once": InjectedBug(
         injected=method_patcher(CostlyReads, "begin", read_without_barrier)
     ),
+    # A bid is a proposal to become master.
     "lease respected from the bid": InjectedBug(bug="lease-respected-early"),
     "acceptance without a value": InjectedBug(bug="late-vote-misread"),
     "snapshots mixed by the sender": InjectedBug(bug="mixed-snapshots"),

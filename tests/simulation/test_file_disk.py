@@ -1,8 +1,9 @@
 """
 Crash safety of the real storage code, on a simulated file system that loses unsynced writes.
 
-The fault levels rise from "none" through "calm" and "rough" to "cruel". In the simulator,
-``disk.life`` counts how often a disk's state was discarded. A birth is a server's incarnation id.
+The fault levels rise from "none" through "calm" and "rough" to "cruel". In a saved state, ``birth``
+is the server's incarnation id, and ``instance`` is the link in progress. An outbox holds the
+effects of one event, such as a save.
 """
 
 from collections.abc import Callable
@@ -179,7 +180,8 @@ def test_a_wiped_disk_has_no_file() -> None:
     disk.wipe()
 
     assert disk.open().load() is None
-    assert disk.life == 1
+    times_wiped = disk.life
+    assert times_wiped == 1
 
 
 class WithoutDirectorySync(SimulatedFileSystem):
@@ -196,6 +198,7 @@ def test_a_storage_that_does_not_sync_the_directory_is_caught() -> None:
     storage = disk.open()
     storage.load()
 
+    # Invariant 8: a state must be durable before any message that depends on it is sent.
     with pytest.raises(InvariantViolation, match=r"I8 SavedBeforeSent.* would load None"):
         storage.save(Save(state=FIRST))
 
@@ -237,7 +240,7 @@ def test_a_storage_that_renames_before_it_syncs_is_left_with_a_torn_file() -> No
 
 
 @pytest.mark.parametrize(
-    "storage, master, state",
+    "storage, master, state_machine",
     [
         ("json", False, "register"),
         ("json", True, "dictionary"),
@@ -246,7 +249,7 @@ def test_a_storage_that_renames_before_it_syncs_is_left_with_a_torn_file() -> No
     ],
 )
 def test_no_fault_breaks_an_invariant_on_real_storage(
-    storage: str, master: bool, state: str
+    storage: str, master: bool, state_machine: str
 ) -> None:
     lost = 0
     for seed in range(4):
@@ -255,7 +258,7 @@ def test_no_fault_breaks_an_invariant_on_real_storage(
             faults="cruel",
             master=master,
             storage=storage,
-            state=state,
+            state=state_machine,
             sessions=None if seed % 2 else 2,
             seconds=30,
             traced=True,

@@ -1,9 +1,8 @@
 """
 ``RunPlan``, the input of a simulated run: its validation, schedules and command line.
 
-``kept_faults`` and ``kept_requests`` select by number from what the seed generates.
-
-In the simulator, ``founded`` skips the bootstrap.
+``kept_faults`` and ``kept_requests`` select by number from what the seed generates. ``faults`` is
+the intensity of faults, and ``switched_off`` disables kinds of them, like "detour" (extra delay).
 """
 
 import pickle
@@ -53,12 +52,12 @@ def test_the_command_line_includes_every_non_default_option() -> None:
         plan,
         seconds=2.5,
         master=True,
-        without=("forwarding",),
-        bug="forgetful-acceptor",
+        without=("forwarding",),  # Protocol extensions to disable.
+        bug="forgetful-acceptor",  # A bug to inject.
         storage="json",
         clients=1,
         rate=0.5,
-        founded=True,
+        founded=True,  # Skips the bootstrap.
         kept_faults=(),
         kept_requests=(1, 2, 3, 9),
         switched_off=("loss", "delay"),

@@ -6,7 +6,7 @@ proposal id on its next message, as ``decided_by``. If ``Timer.TELL`` fires firs
 ``Sync`` (a position report) for that purpose.
 
 A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. The founding is link 0.
+outbox with the resulting effects. ``instance`` is a link number, and the founding is link 0.
 """
 
 import pytest
@@ -31,6 +31,7 @@ from multipaxos.chain.links import Chosen, Founding, Nothing
 from multipaxos.chain.messages import Envelope, Forward, Sync
 from multipaxos.composition import compose
 
+# The mixin "sync" catches up lagging servers, and "resolution" drives the Paxos rounds.
 WITH_BREVITY = compose(("sync", "resolution", "brevity"))
 A2, A3, B3 = ProposalID(2, "A"), ProposalID(3, "A"), ProposalID(3, "B")
 X, Y = link_of(write("x", client="x")), link_of(write("y", client="y"))
@@ -66,7 +67,7 @@ def receive_with_decided_by(
     return server.replica.take_outbox()
 
 
-SYNC = Sync(votes_from=0)
+SYNC = Sync(votes_from=0)  # The sender may vote from link 0 on.
 
 
 # ------------------------------------------------------------------------------------- acceptances

@@ -5,7 +5,7 @@ The first live server proposes, and the other servers forward requests to it.
 
 A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
 outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap. The charter is
-the replicated membership and settings and a bid is a proposal to become or stay master.
+the replicated membership and settings. A bid is a proposal to become or stay master.
 """
 
 import pytest
@@ -20,6 +20,7 @@ from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.charter import admit_command
 
+# A replica class with these mixins. "resolution" drives the Paxos rounds.
 ORDERED = compose(("fixed-order", "forwarding", "resolution"))
 STRATEGY_NAMES = strategy_names(master=False, extra=("fixed-order",))
 SNAPSHOT_WITH_MEMBERS = Snapshot(charter=CLUSTER_CONFIG)
@@ -47,7 +48,8 @@ def test_a_leader_that_does_nothing_is_skipped_until_it_votes() -> None:
 
     assert sent(second.timeout(Timer.FORWARD), Prepare)
 
-    second.receive(Sync(votes_from=0), sender="A")
+    position_report = Sync(votes_from=0)
+    second.receive(position_report, sender="A")
     assert second.replica.leader() == "B"
     second.receive(
         Promise(
@@ -63,8 +65,8 @@ def test_a_server_that_asks_to_be_admitted_is_skipped_at_once() -> None:
     second = started_server("B")
     admission = Update(
         request_id=request(1, "new-life"),
-        command=admit_command("A", "new-life", "birth-of-A"),
-        since=1,
+        command=admit_command("A", incarnation_id="new-life", previous_id="birth-of-A"),
+        since=1,  # The link in progress when the request was first sent.
     )
 
     outbox = second.receive(Forward(updates=(admission,)), sender="A")

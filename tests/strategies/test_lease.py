@@ -7,8 +7,7 @@ for the master.
 
 A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
 outbox with the resulting effects. In the simulator, ``trusting()`` lists the lease holders. A bid
-is a proposal to become or stay master and ``paxos.wish`` is the value that a server wants to
-propose.
+is a proposal to become or stay master. ``paxos.wish`` is the value that a server wants to propose.
 """
 
 from dataclasses import replace
@@ -114,6 +113,7 @@ def test_proposal_number_1_stays_the_masters_when_its_lease_has_ended() -> None:
 
 
 def test_forgotten_votes_take_precedence_over_the_lease_as_refusal_reason() -> None:
+    """A server that has lost its disk may vote only from link *votes_from* on."""
     server = ManualReplica(
         LeaseRespect, state=stored_state(votes_from=9, snapshot=Snapshot(master=MASTER_B))
     )
@@ -201,7 +201,7 @@ def test_a_catch_up_restarts_the_lease_timer() -> None:
     server.start()
     server.timeout(Timer.FOREIGN_LEASE)
 
-    server.replica.install(9, LEGACY_LINK_0, Snapshot(master=RENEWAL))
+    server.replica.install(9, LEGACY_LINK_0, Snapshot(master=RENEWAL))  # Skip ahead to link 9.
     outbox = server.replica.take_outbox()
 
     assert timers(outbox) == {Timer.FOREIGN_LEASE: 2.0}
@@ -286,6 +286,7 @@ def test_a_competitors_lease_counts_from_when_it_is_learned() -> None:
 
 
 def test_a_restarted_server_waits_out_the_lease_before_it_proposes() -> None:
+    # The mixin "resolution" starts a Paxos round for queued requests.
     server = ManualReplica(compose(("lease", "resolution")), state=LED_BY_B)
     server.replica.queue[request()] = write("x")
 
@@ -333,6 +334,7 @@ def test_a_server_without_the_master_strategy_respects_leases_too() -> None:
     cluster, master = cluster_with_master()
     (non_candidate, *_) = other_uids(cluster, master)
     cluster.crash(non_candidate)
+    # Omit the mixins that run for master and serve reads under its lease.
     cluster.replica_class = compose(
         [name for name in WITH_MASTER if name not in ("master", "reads")]
     )

@@ -1,8 +1,9 @@
 """
 A server computes a link's effect while it waits for votes, and uses it only for that link.
 
-``Express``, the replica's fast path, does this. ``Bids`` is a sample custom state machine. A
-``founded`` cluster starts already bootstrapped. ``weather`` is the simulated network's model.
+The effect is the new state and the commands' results. ``Express``, the fast path among a replica's
+mixins (strategies), computes it early. ``Bids`` is a sample custom state machine. A ``founded``
+cluster starts already bootstrapped. ``weather`` is the simulated network's model.
 """
 
 from typing import Any
@@ -81,10 +82,11 @@ def test_the_checker_notices_a_precomputed_effect_that_is_used_for_another_link(
     effect_of = Express._effect_of  # noqa: SLF001
 
     def effect_of_wrong_link(self: Any, link: Link) -> LinkEffect:
-        precomputed = self._precomputed
-        return effect_of(self, precomputed[1] or link)
+        _paxos, precomputed_link, _effect = self._precomputed
+        return effect_of(self, precomputed_link or link)
 
     monkeypatch.setattr(Express, "_effect_of", effect_of_wrong_link)
 
+    # This invariant says that a server learns only what was chosen.
     with pytest.raises(InvariantViolation, match="ResolvedMeansChosen"):
         outvote_the_master()

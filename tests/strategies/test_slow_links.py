@@ -157,7 +157,7 @@ def test_a_master_that_dies_during_a_slow_link_is_replaced() -> None:
 
 
 def test_a_script_waits_for_a_slow_link_in_flight() -> None:
-    """A script needs the state after that link, which a pipelining master usually precomputes."""
+    """A Lua script needs the state after that link, which a master usually precomputes."""
     slow = SlowApplyCluster(1, 1, 1, delay=0.02)
     seen: list[object] = []
     cluster = slow.cluster
@@ -195,7 +195,9 @@ def test_a_server_catches_up_through_slow_links() -> None:
 @pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(2))
 def test_random_runs_with_slow_links_keep_all_invariants(seed: int) -> None:
-    assert RandomRun(plan_with_profile("applying", seed, seconds=2.0)).play().answered > 5
+    slow_apply_plan = plan_with_profile("applying", seed, seconds=2.0)
+
+    assert RandomRun(slow_apply_plan).play().answered > 5
 
 
 @pytest.mark.parametrize("seconds", [(9, 9, 9), (9, 6, 6), (6, 9, 9)], ids=str)

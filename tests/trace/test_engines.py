@@ -83,6 +83,7 @@ def test_a_scenario_writes_what_the_schema_describes(path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["no-phase-one", "own-value", "forgotten-promise", "changed-mind"])
 def test_an_exploration_writes_what_the_schema_describes(name: str) -> None:
+    """The model checker runs single-decree Paxos (the "roles") with the injected bug *name*."""
     case = role_case({}, find_bug(name))
 
     events = case.build_trace(explore(case.model))
@@ -125,11 +126,11 @@ def test_each_kind_of_the_schema_occurs() -> None:
 
     assert set(KINDS) - (random_kinds | scripted_kinds) == REAL_SERVER_KINDS
     assert set(KINDS) - REAL_SERVER_KINDS - random_kinds <= {
-        "takeover",
-        "violated",
-        "forgot",
-        "differs",
-        "accepted early",
+        "takeover",  # A server completes another server's proposal.
+        "violated",  # An invariant is broken.
+        "forgot",  # A server finds that its disk was rolled back.
+        "differs",  # A server's state has diverged.
+        "accepted early",  # A vote before the previous link is decided.
     }
     assert set(KINDS) - REAL_SERVER_KINDS - scripted_kinds <= {
         "founded",
@@ -172,16 +173,20 @@ def test_each_refusal_has_a_matching_reason_and_text() -> None:
     }
 
 
-OTHER_STRATEGY_REASONS = {Reason.NO_STRATEGY, Reason.CONDITION, Reason.UNSURE}
-"""Refusals that need a strategy which these runs lack, or an earlier release."""
+OTHER_STRATEGY_REASONS = {
+    Reason.NO_STRATEGY,  # No strategy handles the message.
+    Reason.CONDITION,  # A pipelined Accept expects a predecessor that was not chosen.
+    Reason.UNSURE,  # The disk may have been rolled back.
+}
+"""Refusals that need other strategies (protocol mixins) than these runs, or an earlier release."""
 
 FORGED_MESSAGE_REASONS = {
     Reason.OTHER_CHAIN,
-    Reason.OTHER_FOUNDING,
-    Reason.TOO_FAR,
-    Reason.NUMBER_ONE,
-    Reason.VOTES_FROM,
-    Reason.FOUNDERS,
+    Reason.OTHER_FOUNDING,  # A snapshot has a different link 0.
+    Reason.TOO_FAR,  # A snapshot skips implausibly many links.
+    Reason.NUMBER_ONE,  # Only the master may use proposal number 1.
+    Reason.VOTES_FROM,  # The server may have lost its votes on this link.
+    Reason.FOUNDERS,  # Link 0 is proposed with other members.
 }
 """
 Reasons for refusing messages that correct servers of one cluster rarely or never send.

@@ -40,6 +40,7 @@ def keys_per_database(cluster: ServerWithUsers) -> dict[int, int]:
 
 
 def test_a_user_without_a_database_list_can_use_only_database_0(cluster: ServerWithUsers) -> None:
+    """Backups and HISTORY (the newest log entries) would reveal the other databases."""
     client = cluster.log_in("earlier")
     client.ask("MULTIPAXOS", "BACKUP")
 
@@ -56,6 +57,7 @@ def test_a_new_login_cannot_watch_or_probe_keys_in_the_selected_database(
 ) -> None:
     """As in Redis, AUTH does not change the connection's database."""
     client = cluster.log_in("owner")
+    # This transaction succeeds only if k has the guessed value.
     guess = transaction_command((b"WATCHED", b"k", b"secret"))
     client.ask("SELECT", "1")
     assert send_with_request_id(client, guess)[1] == "[]"
@@ -63,6 +65,7 @@ def test_a_new_login_cannot_watch_or_probe_keys_in_the_selected_database(
     client.ask("AUTH", "earlier", "pw")
 
     assert DATABASE_1_DENIED in send_with_request_id(client, guess)
+    # MULTIPAXOS WATCH streams the changes after a log position.
     for line in ("WATCH k", "MULTIPAXOS WATCH 0 0", "MULTIPAXOS WATCH 0 0 k"):
         assert DATABASE_1_DENIED in client.ask(*line.split())
 

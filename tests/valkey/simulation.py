@@ -38,7 +38,7 @@ from multipaxos.valkey.stored_log import StoredLog
 from multipaxos.valkey.tasks import until_one_ends
 
 KEYS = StorageKeys("test")
-HOP_SECONDS = 0.002
+HOP_SECONDS = 0.002  # One-way network latency.
 TIMEOUT_SECONDS = 30
 
 
@@ -79,7 +79,7 @@ class FakeClusterClient:
         simulation = self.simulation
         return await self._call(
             lambda: {
-                "rules": {"quota_mib": simulation.quota_mib},
+                "rules": {"quota_mib": simulation.quota_mib},  # The replicated settings.
                 "quota_used_bytes": quota_bytes(simulation.keys),
             },
             timeout_seconds,
@@ -211,13 +211,14 @@ class ModelValkey:
         return self.seconds_of_writes
 
     async def ping_outside_replicas(self) -> None:
-        pass
+        """Do nothing: the model has no replicas besides the keeper."""
 
     async def is_protected(self) -> bool:
+        """Return whether Valkey's protected mode would refuse clients from other hosts."""
         return not self.is_open_to_all
 
     async def changed_notifications(self) -> None:
-        pass
+        """Report that no client has changed the setting for keyspace notifications."""
 
     def _apply(self, line: bytes) -> None:
         self._offset += len(line)
@@ -306,7 +307,7 @@ class KeeperSimulation:
     def kill(self, host: KeeperHost) -> None:
         """Crash *host*, so that it sends nothing more to the cluster."""
         host.cluster_client.is_partitioned = True
-        host.port.lead(None)
+        host.port.lead(gate=None)  # Stop serving clients as the primary.
         host.task.cancel()
         self.hosts.remove(host)
 

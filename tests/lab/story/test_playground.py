@@ -5,7 +5,7 @@ In any frame (one picture), the reader can make moves such as crashing a server.
 continues the real protocol, and each step gets a caption. In the JSON, "words" is a caption,
 "beats" are the transitions, "since" is the scene before them, and "offers" are the possible moves.
 A scene has the messages in flight ("under_way"), the client requests ("orders") with their replies
-("told"), and each server's log ("list"). A script run's ``stage`` is its simulated cluster.
+("told"), and each server's log ("list"). "3.B" is proposal number 3 of server B.
 """
 
 import re
@@ -141,9 +141,9 @@ def test_any_move_that_is_offered_can_be_made(chapter: int) -> None:
             answer = apply_reader_moves(frame["name"], moves)
             assert list(false_captions(answer)) == [], (frame["name"], moves)
 
-        stage = run_script(answer["script"]).stage
+        injected_bug = run_script(answer["script"]).stage.setup.bug
         reports_violation = re.search("(sold|filled) twice|two tickets", answer["words"])
-        assert stage.setup.bug or not reports_violation, moves
+        assert injected_bug or not reports_violation, moves
 
 
 @pytest.mark.parametrize(
