@@ -1,9 +1,9 @@
 """
 Tests that the key-value state machine, ``Dictionary``, runs commands as Redis does.
 
-``refusal`` validates a command and returns its error, ``bounded`` appends the size limit for
-values, and ``forms`` is the command table. ``of_version`` returns the machine of an earlier
-release. ``text_of`` and ``value_from_bytes`` encode arbitrary bytes as strings.
+``refusal`` validates a command and returns its error, and ``bounded`` appends the size limit for
+values. ``of_version`` returns the machine of an earlier release. ``text_of`` and
+``value_from_bytes`` encode arbitrary bytes as strings.
 """
 
 import re
@@ -301,12 +301,14 @@ def test_no_command_changes_the_state_it_is_given() -> None:
 
 
 def test_is_read_distinguishes_reads_from_writes() -> None:
-    reads = {name for name in MACHINE.of_version(5).forms if MACHINE.is_read((name,))}
+    command_table = MACHINE.of_version(5).forms
+    reads = {name for name in command_table if MACHINE.is_read((name,))}
 
     assert reads == {
         *("GET", "EXISTS", "TOUCH", "MGET", "STRLEN", "GETRANGE", "TYPE", "MEMORY"),
         *("KEYS", "SCAN", "RANDOMKEY", "DBSIZE"),
-        *("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME", "FINGERPRINT", "GETPREFIX", "GETSTAMP"),
+        *("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"),
+        *("FINGERPRINT", "GETPREFIX", "GETSTAMP"),  # Our own commands, which Redis lacks.
     }
 
 

@@ -1,8 +1,9 @@
 """
 Tests that reads of all keys, such as KEYS, give the same results when they run in small steps.
 
-Between the steps, a server can do other work. ``at`` sets the state machine's clock,
-``FirstDictionary`` is its version 1, and our command GETPREFIX reads the keys with a prefix.
+Between the steps, a server can do other work. ``Dictionary`` is the key-value state machine,
+``FirstDictionary`` is its version 1, and ``at`` sets its clock. Our command GETPREFIX reads the
+keys with a prefix.
 """
 
 from collections.abc import Generator
@@ -46,9 +47,9 @@ def run_to_completion(steps: Generator[None, None, T]) -> tuple[T, int]:
 
 def read(command: Command, scan_index: ScanIndex | None = None) -> Result:
     """Run *command* incrementally, and check that it takes several steps."""
-    scan_index = scan_index or ScanIndex(STATE)
+    scan_indexes_by_database = {0: scan_index or ScanIndex(STATE)}
     result, count = run_to_completion(
-        read_incrementally(Dictionary().at(NOW), STATE, command, {0: scan_index})
+        read_incrementally(Dictionary().at(NOW), STATE, command, scan_indexes_by_database)
     )
     assert count > 1
     return result

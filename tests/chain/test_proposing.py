@@ -1,9 +1,11 @@
 """
 Tests how the replica's base class queues client requests (updates) and proposes them.
 
-The base class never starts the first Paxos round by itself. Each event returns an outbox of
-effects. ``paxos.wish`` is the value that the server wants to propose, and ``votes_from`` is the
-first link on which it may vote. ``install`` loads a snapshot. Client sessions below link
+``ManualReplica`` is server A with only that class, which never starts the first Paxos round by
+itself. Each event returns an outbox of effects. The commands have no key: the state is one value.
+
+``paxos.wish`` is the value that the server wants to propose, ``instance`` is its link in progress,
+and ``votes_from`` is the first link on which it may vote. Client sessions below link
 ``forgotten_before`` may have been evicted, so older requests cannot be checked for duplicates.
 """
 
@@ -131,6 +133,7 @@ def test_a_queued_request_that_is_forgotten_has_an_unknown_outcome() -> None:
     server = ManualReplica()
     server.write("x")
 
+    # Catch up to link 9 from a snapshot.
     server.replica.install(9, LEGACY_LINK_0, Snapshot(forgotten_before=8))
 
     assert outcomes(server.replica.take_outbox()) == [FORGOTTEN]
@@ -231,7 +234,7 @@ LOCAL_READ = LocalRead(
     update=read(),
     origin="A",
     outcome=Chosen(link=4, result="x"),
-    lease=Timer.LEASE_LEFT,
+    lease=Timer.LEASE_LEFT,  # One of the master's two lease timers, "left" and "right".
 )
 
 
@@ -369,7 +372,8 @@ def test_nothing_is_proposed_where_votes_may_have_been_forgotten() -> None:
     assert not server.replica.may_propose()
     assert server.replica.paxos.wish is None
 
-    server.decide(Nothing())
+    noop_link = Nothing()
+    server.decide(noop_link)
 
     assert server.replica.may_propose()
     assert server.replica.paxos.wish == link_of(write("x", client="one"))

@@ -24,7 +24,7 @@ from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts.sizes import REPLY_TOO_LONG, RESULT_TOO_LARGE, fits_message
 
-MACHINE = find_machine("dictionary")
+MACHINE = find_machine("dictionary")  # The key-value state machine.
 STATE = Map({"k": "x" * 2**20, "short": "y" * 100})
 
 results = st.recursive(

@@ -2,7 +2,8 @@
 Tests conflict detection for Redis's WATCH, which uses a bounded history of writes.
 
 The history may overestimate the link in which a key was last written, but never underestimate it.
-``skip_to`` skips links, as after a snapshot.
+``skip_to`` skips links, as after a snapshot. Writes up to link ``forgotten_until`` may have been
+evicted from the history.
 """
 
 from random import Random
@@ -51,12 +52,13 @@ def test_the_history_is_exact_for_watched_keys_and_safe_for_all_others(
 
 def test_a_transaction_does_not_follow_a_flush_in_its_link() -> None:
     """FLUSHALL names no key, but may remove the watched one."""
-    transaction = pack_conditional([expect_unwritten(1, ["guard"])], [("SET", "a", "1")])
+    watch_condition = expect_unwritten(link=1, key_names=["guard"])
+    transaction = pack_conditional([watch_condition], [("SET", "a", "1")])
     flush, watching = (
         Update(request_id=RequestID(command[0], 1), command=command, since=1)
         for command in (("FLUSHALL",), transaction)
     )
-    machine = find_machine("dictionary")
+    machine = find_machine("dictionary")  # The key-value state machine.
 
     assert abort_watch_conflicts([flush, watching], lambda *_: True, machine) == [flush]
     assert abort_watch_conflicts([watching, flush], lambda *_: True, machine) == [watching, flush]

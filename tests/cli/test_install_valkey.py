@@ -1,8 +1,9 @@
 """
 Tests ``multipaxos setup`` and ``install`` for hosts that run a Valkey replicated by our cluster.
 
-``setup`` writes a deployment folder, and ``install`` copies it to the hosts. A forwarder runs no
-Valkey, and only passes connections on. The fixture ``host`` is the root directory of a fake host.
+``setup`` writes a deployment folder, and ``install`` copies it to the hosts. A, B and C are the
+Paxos servers, and P runs our Redis proxy for them. A forwarder runs no Valkey, and only passes
+connections on. The fixture ``host`` is the root directory of a fake host.
 
 ``simulate_install`` returns the steps taken: ``V`` restarts host V, and ``v`` updates it while it
 keeps running. It takes the exit codes of steps, where ``?v`` is the preliminary check of V.
@@ -83,7 +84,7 @@ def test_only_new_settings_restart_valkey(host: Path) -> None:
     (host / "status").write_text("Serving.")
     assert run_install_script(host, folder="main/V")[1].endswith("starts the valkey\nV: Serving.\n")
 
-    run("setup main --renew")
+    run("setup main --renew")  # Renews the TLS certificates.
     assert run_install_script(host, folder="main/V") == (0, "V: updated server.crt server.key\n")
     Path("main/valkey.conf").write_text("maxmemory 1gb\n")
 
@@ -153,7 +154,11 @@ def test_removing_a_valkey_host_prints_how_to_disable_its_service() -> None:
 def test_a_host_moves_to_another_cluster_only_by_force(
     host: Path, name: str, first_options: list[str]
 ) -> None:
-    """The origin is the id prefix that a chain keeps through restores. A copy has a new origin."""
+    """
+    The origin is the id prefix that a chain keeps through restores.
+
+    The folder "drill" describes a clone for a practice restore, which has a new origin.
+    """
     run(f"setup main {HOSTS} --proxy P=10.0.0.8")
     shutil.copytree(host / "opt/multipaxos-proxy", host / "opt/multipaxos-valkey")
     (host / "status").write_text("Serving.")

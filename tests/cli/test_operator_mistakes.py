@@ -3,8 +3,8 @@ Tests that a single operator mistake neither stops a production cluster nor empt
 
 ``setup`` writes a deployment folder, here ``main``, and ``install`` rolls it out to the hosts.
 ``restore`` starts a successor chain from a backup (``9c61.2`` succeeds ``9c61``). That stops the
-servers of the old chain, unless ``--copy`` is given, as it should be in a drill (a practice
-restore). A server with "no memory" has no stored state yet.
+servers of the old chain, unless ``--copy`` makes an independent clone, as it should in a drill (a
+practice restore). A server with "no memory" has no stored state yet.
 
 ``simulate_install`` runs ``install`` with fake hosts, and returns its steps and its result. In
 steps and in the keys of exit codes, ``a`` installs server A without a restart, ``(A)`` installs it
@@ -214,7 +214,7 @@ def test_a_host_that_lost_data_blocks_install_even_if_no_cluster_is_recorded() -
 
 
 def test_a_deployment_adopts_a_new_empty_cluster_only_by_force() -> None:
-    """Empty hosts that reboot may form a new cluster. No proxy must be pointed at it."""
+    """Empty hosts that reboot may form a new cluster. Our Redis proxy must not be pointed at it."""
     run(f"setup main {THREE_HOSTS} --proxy P=10.0.0.7")
     install("", EMPTY_HOST_CODES, STOPPED, "9c61")
     empty = fake_statuses("ABC", "ABC", chain="e0")

@@ -9,8 +9,9 @@ plan (``pattern``). A failing run is shrunk, drawn, and printed as a command tha
 ``--bug`` injects a named, deliberate bug. ``--faults`` sets the fault level: none, calm, rough or
 cruel. ``--focus`` selects a fault profile, ``--variety`` seeds the random settings of swarm
 testing, and ``--founded`` skips the bootstrap. ``--with`` and ``--without`` select strategies, the
-mixins that make up the protocol. In diagrams, ``2.A`` is round 2 of server A, and a "life" is a
-server's incarnation.
+mixins that make up the protocol. ``--state`` selects the state machine: a key-value "dictionary" or
+a single-value "register". In diagrams, ``2.A`` is round 2 of server A, and a "life" is a server's
+incarnation.
 """
 
 import json
@@ -219,6 +220,8 @@ def test_a_violation_is_explained_drawn_and_reproducible() -> None:
     assert f"{broken[1]} was broken" in result.output
 
 
+# Each command reproduces a shrunk run. Among the faults that are switched off, "detour" is an extra
+# message delay, and "gone" is the permanent failure of a server.
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "command, shown, left_out",
@@ -369,7 +372,7 @@ def test_the_trace_of_a_violation_can_be_drawn(tmp_path: Path) -> None:
 def test_the_search_for_a_rare_bug_begins_with_a_seed_that_shows_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Otherwise a learner would wait minutes for the report."""
+    """Otherwise a student would wait minutes for the report."""
     monkeypatch.setattr(simulate_run, "Shrinker", partial(Shrinker, attempts_max=0))
 
     result = simulate("--bug", "any-value")
@@ -461,7 +464,7 @@ def test_options_hold_in_every_run_of_a_campaign() -> None:
     assert result.exit_code == 0
     assert "faults: calm" in result.output
     assert "faults: none" not in result.output
-    assert "plain" not in result.output
+    assert "plain" not in result.output  # The label of runs without a master.
     assert "master, 4" in result.output
     assert "master, 3" not in result.output
 

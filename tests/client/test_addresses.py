@@ -1,4 +1,4 @@
-"""Tests how the client library and the option ``--via`` parse server addresses and Redis URLs."""
+"""Tests how the client library and the CLI's ``--via`` parse server addresses and Redis URLs."""
 
 import traceback
 

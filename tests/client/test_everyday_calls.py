@@ -3,7 +3,8 @@ Tests the client's convenience features: numbers, prefixes, config files, versio
 
 ``Value`` is the blocking client and ``AsyncValue`` the asyncio client. ``ReplicatedDict`` presents
 the keys under a prefix as a dict of JSON values. ``transaction`` runs its commands only if the
-given keys have the given values or versions, and otherwise returns None. The servers are fakes.
+given keys have the given values or versions, and otherwise returns None. The servers are fakes
+around ``Dictionary``, the real key-value state machine.
 """
 
 import asyncio
@@ -132,7 +133,7 @@ def test_a_configuration_gives_addresses_names_and_the_password(tmp_path: Path) 
     (tmp_path / "password").write_text("secret\n")
     (tmp_path / "password").chmod(0o600)
     assert identities_and_password(str(path)) == ({ENDPOINTS[0]: Identity("shop", "A")}, "secret")
-    assert identities_and_password(built_in_config(1)) == (
+    assert identities_and_password(built_in_config(servers=1)) == (
         {ENDPOINTS[0]: Identity("main", "A")},
         None,
     )

@@ -3,7 +3,8 @@ Tests that many watches share a few connections, and each still gets exactly its
 
 A stream is a connection that delivers key changes. The first few watches of a client (``value``)
 get dedicated streams, and later watches are multiplexed. A gap is a range of links whose changes
-the servers no longer have. ``run_with_cluster`` calls a coroutine with a fake cluster and a client.
+the servers no longer have. ``run_with_cluster`` calls a coroutine with a client and a fake cluster,
+here of key-value state machines (``Dictionary``).
 """
 
 import asyncio
@@ -175,7 +176,7 @@ def test_dropped_watches_leave_nothing_in_a_shared_stream(monkeypatch: pytest.Mo
             gc.collect()
 
             (stream,) = value._pool.watch_streams  # noqa: SLF001 - inspects the pool
-            assert list(stream.subscriptions_by_key) == [None]
+            assert list(stream.subscriptions_by_key) == [None]  # Only the prefix watch is left.
 
     run_with_cluster(main, Dictionary())
 

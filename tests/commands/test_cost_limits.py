@@ -137,7 +137,11 @@ def test_a_write_over_the_cost_limit_changes_nothing(
         monkeypatch.setattr(cost.CostMeter, "cost_max", cost_max)
 
         state, result, _, _ = apply_within_quota(
-            0, PipelinedMachine(MACHINE), populated_state(), request, 0
+            quota_mib=0,
+            machine=PipelinedMachine(MACHINE),
+            before=populated_state(),
+            command=request,
+            time=0,
         )
 
         outcomes.append((result == TOO_COSTLY, state is populated_state()))
@@ -215,6 +219,7 @@ def test_a_read_has_no_cost_limit(route: str) -> None:
     replies = client.ask_all(["MULTI"], read, ["KEYS", "*"], read, ["EXEC"])
     assert replies[-1] == [FIELDS, ["h"], FIELDS]
     if route != "proxy":
+        # Our STALE command reads the server's local state, without consulting the other servers.
         assert "field499" in str(client.ask("MULTIPAXOS", "STALE", *read))
 
 

@@ -2,8 +2,8 @@
 A Redis command has the same effect on every request path.
 
 A path is how the command reaches the server: alone, in a pipeline, a transaction or a script,
-through a proxy, or from a program that embeds the server. The commands are generated at random from
-their declarations, which are checked too.
+through our Redis proxy, or from a program that embeds the server. The commands are generated at
+random from their declarations, which are checked too.
 
 ``Dictionary`` is the state machine that executes Redis commands. ``Register`` is the variant that
 also has a value without a key. ``dated`` adds the time of day to a command, and ``tally()`` returns
@@ -72,6 +72,7 @@ from multipaxos.runtime.scripting import effects
 MACHINE_COMMANDS = {
     name: declaration for name, declaration in COMMANDS.items() if name not in COMMAND_TABLE
 }
+"""The commands that the state machine executes. COMMAND_TABLE has those of the Redis front end."""
 REQUEST_PATHS = NON_ATOMIC_PATHS | ATOMIC_PATHS
 PROXIED_PATHS = ("pipeline", "transaction", "beside a script")
 FREE_BYTES = 1200
@@ -348,6 +349,7 @@ def test_a_ttl_read_by_a_slow_script_is_linearizable(
     runner = cluster.connect(cluster.master if uid == "master" else cluster.followers[0])
     observer = cluster.connect(cluster.master)
     observer.ask("SET", "lease", "me", "EX", 900)
+    # The Lua comment makes the harness delay the script by slow_seconds.
     script = "redis.call('set', KEYS[2], 1) return redis.call('pttl', KEYS[1]) -- slow"
 
     runner.send(["EVAL", script, 2, "lease", "done"])

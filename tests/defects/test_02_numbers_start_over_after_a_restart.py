@@ -2,7 +2,8 @@
 Defect 2 of the original: a restarted proposer reused its proposal numbers for other values.
 
 "The original" is the example program of "Understanding Paxos", on which this project is based.
-Here, number 1 is reserved for the master, which skips phase 1 with it.
+Here, number 1 is reserved for the master, which skips phase 1 with it. With ``manual=True``, the
+simulated network holds each message until the test delivers it.
 """
 
 from collections import defaultdict
@@ -60,7 +61,8 @@ def test_a_restarted_master_does_not_reuse_its_reserved_proposal_number() -> Non
     for _, envelope in cluster.sent_envelopes:
         message = envelope.message
         if isinstance(message, Accept) and message.proposal_id == ProposalID(1, "A"):
-            values_by_link[envelope.instance].add(repr(message.value))
+            link_number = envelope.instance
+            values_by_link[link_number].add(repr(message.value))
     assert link in values_by_link
     assert all(len(values) == 1 for values in values_by_link.values())
     assert cluster.run_until(lambda: len(cluster.written_values("B")) == 2, limit_seconds=30)

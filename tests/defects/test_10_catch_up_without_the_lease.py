@@ -79,12 +79,13 @@ def test_nobody_becomes_master_by_catch_up(restarted: bool) -> None:
         cluster.deliver(f"A->{uid}", Accept)
     cluster.deliver_among("B", "C")
     cluster.drop_all()
-    cluster.run_for(2 * cluster.settings.settle_seconds)
+    cluster.run_for(2 * cluster.settings.settle_seconds)  # Until decided links are saved.
     cluster.drop_all()
     assert cluster.link_in_progress("B") == 3
     if restarted:
         cluster.crash("A")
         cluster.start("A")
+    # Tell B that A is still at link 2.
     cluster.deliver_forged("A->B", Sync(votes_from=0), instance=2)
 
     cluster.deliver("B->A", CatchUp)

@@ -23,7 +23,9 @@ def link_examples() -> dict[str, str]:
 
 def message_examples() -> dict[str, str]:
     """Return the JSON of each example of a message, by type, in the first example's envelope."""
-    envelope = dict(list(json.loads(_block("json datagram")).items())[:6])
+    envelope_field_count = 6
+    datagram = json.loads(_block("json datagram"))
+    envelope = dict(list(datagram.items())[:envelope_field_count])
     return {
         name: json.dumps(envelope | {"type": name} | json.loads(expand_placeholders(fields)))
         for name, fields in _examples("type").items()

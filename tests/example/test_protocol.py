@@ -1,7 +1,7 @@
 """
 Tests the example under random faults, with the model checker, and in hand-written scenarios.
 
-The example is the small multi-Paxos server in example/, written for learners. A result's *missing*
+The example is the small multi-Paxos server in example/, written for students. A result's *missing*
 lists the expected situations that no run reached.
 """
 
@@ -18,8 +18,9 @@ def test_random_runs_violate_no_invariant() -> None:
     fault_free_run, *faulty_runs = generate_runs(load_example(), range(500, 560))
 
     assert [run.error for run in (fault_free_run, *faulty_runs) if run.error] == []
+    masters_lease_seconds = load_example().TRUSTED_SECONDS
     assert fault_free_run.cluster.checker.longest_lease_seconds == pytest.approx(
-        load_example().TRUSTED_SECONDS, abs=1e-5
+        masters_lease_seconds, abs=1e-5
     )
     assert all(run.cluster.requests.written for run in faulty_runs)
 

@@ -6,7 +6,7 @@ counts conditional writes, and *losses* disk losses. A result's *missing* lists 
 situations that no run reached.
 
 Strategies are the mixins that make up a server; NOT_EXPLORED lists those that the model checker
-omits by default. Among them, "brevity" is a distinguished learner, "fixed-order" lets servers lead
+omits by default. The strategy "brevity" is a distinguished learner, "fixed-order" lets servers lead
 in turn, "thrifty" contacts only a quorum, and "comparison" compares state digests.
 
 A Sync reports a server's position, and the founding is the link that bootstraps a chain. The timer
@@ -252,6 +252,7 @@ def test_reapplying_a_request_of_an_evicted_session_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The default bounds must allow a client to retry after its session was evicted."""
+    # Remove the outcome that stops a request which is too old to be checked for duplicates.
     monkeypatch.setattr(ledger, "FORGOTTEN", None)
 
     result = explore(default_case_model("clients that the chain forgets"))

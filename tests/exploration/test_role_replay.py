@@ -21,7 +21,7 @@ from multipaxos.trace import check_trace
 SMALL_ROLE_BUGS = [
     bug
     for bug in BUGS.values()
-    if bug.model is Model.ROLES and all(d.states < 100_000 for d in bug.shortest)
+    if bug.model is Model.ROLES and all(example.states < 100_000 for example in bug.shortest)
 ]
 
 

@@ -2,7 +2,8 @@
 The linearizability checker reads histories as JSON lines, and in the EDN of Jepsen and Knossos.
 
 An operation's name, such as "a/1", is its client and sequence number. UNTOLD stands for a result
-that was not recorded.
+that was not recorded. The reader also picks the model to check against: a key-value "dictionary",
+or a "register", whose commands have no key.
 """
 
 import json
@@ -143,6 +144,7 @@ def test_a_lock_has_one_holder(key: str, ending: str, is_linearizable: bool) -> 
 class Transactions(Register):
     """Transactions as in Knossos' multi-register, reduced to reads that return zero."""
 
+    # The command table.
     forms: ClassVar = {"TXN": CommandForm(usage="TXN step ...", arguments_max=None)}
 
     @override

@@ -87,7 +87,7 @@ def test_the_commands_make_the_members_equal_to_the_list(names: str, commands: l
 def test_the_log_names_the_command_that_finishes_an_upgrade(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    cluster = Cluster(version=9)
+    cluster = Cluster(version=9)  # An older version of the state machine.
 
     ReplicaStatusReporter(
         tmp_path, Entry("A"), [*map(Entry, "ABC")], ServerStatus(has_ended=False)

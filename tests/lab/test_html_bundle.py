@@ -53,7 +53,7 @@ def csp_hash(text: str) -> str:
 
 
 def test_the_run_is_in_the_file_and_nothing_is_fetched() -> None:
-    run = script_run_to_json(run_script("propose A x\ndeliver all\n"))
+    run = script_run_to_json(run_script("propose A x\ndeliver all\n"))  # Simulator commands.
 
     page = ParsedPage(render_page(run))
 

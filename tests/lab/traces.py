@@ -1,4 +1,4 @@
-"""Converts the events of a simulator run into the trace files that real servers would write."""
+"""Converts the events of a simulator run into the traces (event logs) of real servers."""
 
 import json
 from collections.abc import Sequence
@@ -8,14 +8,14 @@ from typing import Any
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import format_line
 
-UIDS = ("A", "B", "C")
+SERVER_NAMES = ("A", "B", "C")
 NEVER_TRACED_BY_SERVERS = {"trace", "chosen", "dropped", "violated"}
 
 
 def write_per_server_traces(
     events: Sequence[TraceEvent], directory: Path, *, about: Any = None
 ) -> list[Path]:
-    """Write *events* as three servers would have traced them; return the files."""
+    """Write *events* as three servers would, with the metadata *about*; return the files."""
     paths = []
     header = {
         "time": 0.0,
@@ -23,18 +23,18 @@ def write_per_server_traces(
         "version": 3,
         "engine": "server",
         "cluster": "test",
-        "servers": list(UIDS),
+        "servers": list(SERVER_NAMES),
         "clock": "boot-1",
         "about": about or {},
     }
-    for uid in UIDS:
-        lines: list[dict[str, object]] = [{**header, "server": uid}]
+    for name in SERVER_NAMES:
+        lines: list[dict[str, object]] = [{**header, "server": name}]
         for event in events:
-            if event.server == uid and event.kind not in NEVER_TRACED_BY_SERVERS:
+            if event.server == name and event.kind not in NEVER_TRACED_BY_SERVERS:
                 fields = json.loads(format_line(event))
-                fields.pop("id", None)
+                fields.pop("id", None)  # Real servers do not number their messages.
                 lines.append(fields)
-        path = directory / f"{uid}.ndjson"
+        path = directory / f"{name}.ndjson"
         path.write_text("".join(json.dumps(line) + "\n" for line in lines), encoding="ascii")
         paths.append(path)
     return paths

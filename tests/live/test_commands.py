@@ -2,7 +2,7 @@
 Tests of the CLI (client, status, history, cluster, demo) against real servers.
 
 The cluster is named "live", and ``propose`` writes its one replicated value. The root scripts are
-server.py and client.py in the repository's root, which learners may mistake for the teaching
+server.py and client.py in the repository's root, which students may mistake for the teaching
 implementation in example/.
 
 The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
@@ -169,7 +169,8 @@ def test_a_client_reports_that_bootstrap_waits_for_a_missing_server(tmp_path: Pa
 def test_cluster_runs_servers_and_ends_them(tmp_path: Path) -> None:
     setup = LiveCluster(tmp_path, master=False)
     output = tmp_path / "output"
-    options = [*setup.options[:4], "--master", "--verbose"]
+    config_and_data_options = setup.options[:4]
+    options = [*config_and_data_options, "--master", "--verbose"]
     with output.open("w") as file:
         process = subprocess.Popen(
             [sys.executable, "-m", "multipaxos", "cluster", *options],
@@ -196,6 +197,7 @@ def test_cluster_runs_servers_and_ends_them(tmp_path: Path) -> None:
         assert process.wait(WAIT_SECONDS_MAX) == 0
         assert not any(setup.status(uid) for uid in UIDS)
         lines = output.read_text().splitlines()
+        # The introduction lists the replica's mixins (strategies), and ends with their base class.
         last = next(n for n, line in enumerate(lines) if "BaseReplicatedValue" in line)
         introduction, server_lines = lines[: last + 1], lines[last + 1 :]
         assert introduction[0] == "cluster live: servers A, B, C"
@@ -219,7 +221,7 @@ def test_demo_passes() -> None:
 
     assert demo.returncode == 0, demo.stdout
     assert demo.stdout.count("\n    ok  ") == 11
-    assert ": python -m multipaxos lab\n" in demo.stdout
+    assert ": python -m multipaxos lab\n" in demo.stdout  # Starts the browser UI.
     assert "example" in demo.stdout.splitlines()[-1]
     assert demo.stderr == ""
     assert all(len(line) <= 80 for line in demo.stdout.splitlines())

@@ -107,7 +107,7 @@ def test_servers_in_a_program_may_have_other_strategies(tmp_path: Path) -> None:
     async def main() -> None:
         strategy_options: dict[str, Any] = {
             "extra": ["tests.strategies.own:Favourite"],
-            "without": ["replay"],
+            "without": ["replay"],  # Catching up from recent links.
         }
         a, b, c = stores = make_servers(tmp_path, master=False, **strategy_options)
         async with running_servers(*stores):
@@ -360,7 +360,8 @@ def test_a_client_whose_session_was_evicted_can_keep_writing(tmp_path: Path) -> 
                 await asyncio.gather(*(embedded.set("theirs") for _ in range(6)))
 
             assert embedded.server is not None
-            assert embedded.server.replica.snapshot.forgotten_before > 0
+            has_evicted_sessions = embedded.server.replica.snapshot.forgotten_before > 0
+            assert has_evicted_sessions
 
     run_async(main())
 
@@ -624,6 +625,7 @@ def test_an_embedded_server_logs_operational_events_through_logging(
     run_async(main())
 
     events = {vars(record).get("event") for record in caplog.records}
+    # "rules" reports the replicated settings.
     assert events >= {"start", "chain", "membership", "rules", "stop"}
 
 

@@ -31,6 +31,7 @@ def storm() -> Iterator[Storm]:
         storm.verify()
 
 
+# Rotating the cluster's secret takes three steps, so "change-secret" runs twice more.
 @pytest.mark.parametrize("fault", [*FAULTS, *2 * ["change-secret"]])
 def test_the_replicas_keep_writing_after_each_fault(storm: Storm, fault: str) -> None:
     before = sum(storm.load.acknowledged.values())
@@ -53,6 +54,7 @@ def test_the_checker_finds_a_lost_or_duplicated_write(status: int, times: int) -
     ids=["two leaders", "an older term", "a lost write", "a stale leader"],
 )
 def test_the_checker_finds_overlapping_leader_terms(second: dict[str, Any]) -> None:
+    # "number" counts fenced writes. It is None if the write was rejected.
     first = {"term": 5, "number": 1, "who": "Ada", "leads": True}
     check_leader_log([first, first | {"number": 2}])
 

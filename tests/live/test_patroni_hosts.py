@@ -3,8 +3,7 @@ The multipaxos backend for Patroni, while hosts are added, removed and fail.
 
 Patroni manages PostgreSQL failover through a store such as etcd. Our store, ``Multipaxos``, can
 embed a server in each Patroni process. These tests use it without Patroni's main loop. A reminder
-is a repeated log warning. ``founding_grace_seconds`` is a wait before a new cluster is
-bootstrapped.
+is a repeated log warning.
 """
 
 import atexit
@@ -37,7 +36,10 @@ PATRONI_GUIDE = (ROOT / "docs" / "patroni.md").read_text(encoding="utf-8")
 ADD_COMMAND, REPLACE_COMMAND, REMOVE_COMMAND = re.findall(
     r"^\$ \S+/multipaxos (members .*) --config", PATRONI_GUIDE, re.MULTILINE
 )
-SETTINGS = {"founding_grace_seconds": 0.01, "rejoin_seconds": 0.05}
+SETTINGS = {
+    "founding_grace_seconds": 0.01,  # The wait before a new cluster is bootstrapped.
+    "rejoin_seconds": 0.05,  # How often a non-voting server polls its peers.
+}
 
 
 def wait_until(condition: Callable[[], bool], description: str) -> None:

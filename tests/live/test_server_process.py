@@ -40,7 +40,7 @@ def test_only_the_newest_lines_of_a_server_are_kept() -> None:
 
 
 def test_pause_waits_until_the_process_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kernel hangs up an orphan only if it is already stopped; a later stop lasts for ever."""
+    """The kernel sends SIGHUP to an orphan only if it is already stopped; a later stop is final."""
     process = ServerProcess("A", [], accepts_input=True, program=[sys.executable, "-c", "input()"])
     kill = os.kill
     with monkeypatch.context() as patch:
@@ -50,4 +50,4 @@ def test_pause_waits_until_the_process_is_stopped(monkeypatch: pytest.MonkeyPatc
 
     state = Path(f"/proc/{process.pid}/stat").read_text(encoding="ascii").rpartition(")")[2]
     process.kill()
-    assert state.split()[0] == "T"
+    assert state.split()[0] == "T"  # Stopped by a signal.

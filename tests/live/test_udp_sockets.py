@@ -68,7 +68,7 @@ class MessengerPair:
             server.listen(self.reactor)
 
     def _config(self, host: str, name: str) -> Config:
-        config = built_in_config(2)
+        config = built_in_config(servers=2)
         return replace(
             config,
             servers={
@@ -112,7 +112,7 @@ def pair() -> Iterator[MessengerPair]:
 
 @pytest.fixture(params=[False, True], ids=["auto", "tcp"])
 def either_pair(request: pytest.FixtureRequest) -> Iterator[MessengerPair]:
-    """Yield two servers on loopback, once for each transport."""
+    """Yield two servers on loopback, once with UDP and TCP ("auto"), and once with TCP only."""
     pair = MessengerPair(tcp_only=request.param)
     yield pair
     pair.close()

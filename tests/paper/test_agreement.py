@@ -207,6 +207,7 @@ def cluster_of(server_class: type[PaxosInstance]) -> type[Cluster]:
         (cluster_of(InsistsOnItsOwnValue), "P2b|P2c"),
         (cluster_of(AdoptsAnyReport), "P2b|P2c"),
         (cluster_of(CountsMessages), "P2b|P2c"),
+        # PromiseKept is the paper's P1a: an acceptor accepts nothing below its promise.
         (ForgetfulCluster, "PromiseKept"),
         (DisjointCluster, "Agreement|P2b|P2c"),
     ],

@@ -4,7 +4,7 @@ Tests that large requests and replies do not stall a server's event loop.
 Only worker threads may iterate over the arguments of a ``LargeRequest``, whether it arrives at the
 master, at a follower, or through a proxy.
 
-The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
+Our proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
 ``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
 ``ask`` sends a command and waits for its reply.
 """
@@ -124,7 +124,8 @@ def test_a_server_admits_another_large_request_only_if_it_has_free_memory(
     """A server queues one large request from its own clients. Forwarded requests need memory."""
     uid = cluster.master
     master = cluster.servers[uid]
-    master.requests.admission.headroom = Headroom(2**31, lambda _: used_mib * 2**20)
+    memory_limit_bytes = 2**31
+    master.requests.admission.headroom = Headroom(memory_limit_bytes, lambda _: used_mib * 2**20)
     assert master.messenger.accepts_large_request(2**26)
     cluster.cannot_receive.add(uid)
 

@@ -32,13 +32,13 @@ class RecipeSimulation:
     def __init__(self) -> None:
         """Start the servers, and wait for their master."""
         self.cluster = SimulatedCluster(
-            strategies=strategy_names(master=True),
+            strategies=strategy_names(master=True),  # The default protocol mixins.
             founded=True,  # The cluster is already bootstrapped.
             weather=NONE,  # The network has no faults.
             traced=False,
             machine=find_machine("dictionary"),
         )
-        self.cluster.has_real_requests = True
+        self.cluster.has_real_requests = True  # Use the real server's request handling.
         self.change_feed = SimulatedChangeFeed(self.cluster)
         self.programs: list[ClientProgram] = []
         self.cluster.start()

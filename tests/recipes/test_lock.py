@@ -381,7 +381,7 @@ def test_acquiring_and_releasing_a_contended_lock_takes_two_writes(
     for call in calls:
         simulation.wait_for_result(call)
     names, tokens = zip(*acquisitions, strict=True)
-    assert set(requests) == {"ACQUIRE", "RELEASE"}
+    assert set(requests) == {"ACQUIRE", "RELEASE"}  # Our own commands for locks.
     assert len(requests) <= 2 * 40 + 2
     assert all(4 <= names[32:72].count(lock.name) <= 6 for lock in locks)
     assert list(tokens) == sorted(set(tokens))

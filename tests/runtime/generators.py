@@ -5,7 +5,8 @@ Hypothesis strategies for all messages and stored state, over their documented r
 link. A ``Charter`` is the cluster's configuration: its members and replicated settings (``Rules``).
 A ``birth`` is a server's incarnation id, a ``bid`` identifies an attempt to become master, and a
 ``newborn`` server has no chain yet. ``WhereAreYou`` asks for a peer's position, ``IAmAt`` replies,
-and ``Sync`` reports it unasked. ``AcceptEarly`` is a pipelined Accept.
+and ``Sync`` reports it unasked. ``AcceptEarly`` is a pipelined Accept. ``instance``, ``since``,
+``votes_from`` and ``forgotten_before`` are link numbers.
 """
 
 from collections.abc import Callable
@@ -201,7 +202,7 @@ messages = {
     "where_are_you": st.builds(WhereAreYou, birth=incarnation_ids, release=protocol_versions),
     "i_am_at": st.builds(
         IAmAt,
-        asked_in=incarnation_ids,
+        asked_in=incarnation_ids,  # The requester's incarnation.
         birth=incarnation_ids,
         newborn=st.booleans(),
         may_have_voted_on=integers,
@@ -246,7 +247,7 @@ def values_for_type(hint: Any) -> st.SearchStrategy[Any]:
 messages["accept_early"] = st.builds(
     AcceptEarly,
     link=integers,
-    after=labels,
+    after=labels,  # The tag (unique id) of the previous link.
     value=new_masters | st.builds(Updates, updates=tuples_of(updates, 4), tag=labels),
     members_since=integers,
 )

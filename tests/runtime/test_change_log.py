@@ -41,6 +41,7 @@ def make_log(*links: tuple[int, str], instance: int = 1) -> ChangeLog:
     """Return a log that starts at link *instance*, with one change for each of *links*."""
     log = ChangeLog(instance)
     for link, value in links:
+        # The key None stands for the state machine's single value that has no key.
         log.record(Changes(link=link, changes=((None, value),)))
     return log
 
@@ -376,7 +377,8 @@ def test_the_commands_of_a_link_that_flushes_are_not_read_again(
 def test_changes_are_computed_at_the_time_of_their_link() -> None:
     """The key had expired by the time of the link, so INCR starts from zero."""
     log = ChangeLog(1)
-    before = Map({"k": ("5", 1000)})
+    expires_at = 1000
+    before = Map({"k": ("5", expires_at)})
     commands = (("INCR", "k"),)
 
     log.record(

@@ -13,6 +13,7 @@ from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.runtime.monitoring.metrics import Metrics
 
 REPEATS = 20
+DURATION_SECONDS = 0.001
 
 
 class CountingName(str):
@@ -29,17 +30,19 @@ class CountingName(str):
 
 def count_for_info(commands: Any) -> None:
     statistics = Statistics(Mock(), Clock())
-    statistics.add_calls(commands, 0.001)
+    statistics.add_calls(commands, DURATION_SECONDS)
     assert {counts.calls for counts in statistics.commands.values()} == {REPEATS}
 
 
 def count_for_metrics(commands: Any) -> None:
-    Metrics(Dictionary()).record_requests(commands, Chosen, 0.001)
+    key_value_machine = Dictionary()
+    successful_outcome = Chosen
+    Metrics(key_value_machine).record_requests(commands, successful_outcome, DURATION_SECONDS)
 
 
 @pytest.mark.parametrize("count", [count_for_info, count_for_metrics])
 def test_the_cost_does_not_grow_with_the_number_of_different_commands(count: Any) -> None:
-    """A pass for each name took over half a second for 100,000 commands, and risked the lease."""
+    """A pass per name would take over 0.5 s for 100,000 commands, and risk the master's lease."""
     names = [name for name in COMMANDS if name.startswith(("H", "L", "S", "Z"))]
     commands = [(CountingName(name), "key") for name in names * REPEATS]
     CountingName.comparisons = 0

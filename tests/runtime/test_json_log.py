@@ -65,7 +65,7 @@ def test_json_events_have_the_same_text_as_the_console() -> None:
 
 def test_trace_fields_never_overwrite_the_common_fields() -> None:
     for kind, fields in KINDS.items():
-        names = {name.strip("?"): None for name in fields}
+        names = {name.strip("?"): None for name in fields}  # "?" marks an optional field.
         entry = json.loads(format_json_line("A", "info", kind, "words", names))
 
         common_fields = (entry["server"], entry["level"], entry["event"], entry["text"])

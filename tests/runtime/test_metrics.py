@@ -1,10 +1,11 @@
 """
 The server's Prometheus metrics, compared with what actually happened.
 
-MonitoredServer is a server in virtual time; ``samples`` returns its metrics, keyed as ``name{label
-values}``. Its driver performs the protocol's I/O, and notifies observers such as the metrics and
-the trace (the record of protocol events). In a takeover, a server completes another server's
-stalled proposal. WhereAreYou is a probe. A master holds a lease, and its followers respect it.
+MonitoredServer is a server in virtual time, whose commands need no key. ``samples`` returns its
+metrics, keyed as ``name{label values}``. Its driver performs the protocol's I/O, and notifies
+observers such as the metrics and the trace (the record of protocol events). In a takeover, a server
+completes another server's stalled proposal. WhereAreYou is a probe. A master holds a lease, and its
+followers respect it.
 """
 
 import subprocess
@@ -213,7 +214,7 @@ def test_unknown_commands_share_one_label() -> None:
 
 def test_the_time_of_a_save_is_measured() -> None:
     server = MonitoredServer()
-    server.disk.before_next_save = server.stall
+    server.disk.before_next_save = server.stall  # For 0.3 seconds.
 
     server.driver.start()
 
@@ -242,7 +243,7 @@ def test_the_metrics_show_readiness_and_the_current_link() -> None:
 
 
 def test_the_metrics_show_the_queue_and_unresponsive_peers() -> None:
-    server = MonitoredServer(3)
+    server = MonitoredServer(servers=3)
     server.peer_silence_seconds = {"B": 2.5, "C": None}
     server.driver.start()
     server.driver.submit(RequestID("ann", 1), ("SET", "x"))
@@ -366,7 +367,10 @@ METRICS_ADDRESS = Address(host="127.0.0.1", port=9101)
 
 def server_with_metrics(tmp_path: Path, *sinks: Sink) -> Any:
     options = ServerOptions(
-        config=built_in_config(1), uid="A", directory=tmp_path / "state", metrics=METRICS_ADDRESS
+        config=built_in_config(servers=1),
+        uid="A",
+        directory=tmp_path / "state",
+        metrics=METRICS_ADDRESS,
     )
     reactor = MemoryReactorClock()  # type: ignore[no-untyped-call]
     return build_server(options, reactor=reactor, sinks=sinks, on_halt=print)
@@ -405,14 +409,17 @@ def test_trace_and_metrics_both_observe_every_event(tmp_path: Path) -> None:
 
 
 def test_without_a_metrics_address_no_observer_is_added(tmp_path: Path) -> None:
-    options = ServerOptions(config=built_in_config(1), uid="A", directory=tmp_path / "state")
+    options = ServerOptions(
+        config=built_in_config(servers=1), uid="A", directory=tmp_path / "state"
+    )
     reactor = MemoryReactorClock()  # type: ignore[no-untyped-call]
 
     server = build_server(options, reactor=reactor, sinks=(), on_halt=print)
     server.stop()
 
     assert server.metrics is None
-    assert not server.replica.is_watched
+    records_trace_events = server.replica.is_watched
+    assert not records_trace_events
 
 
 @pytest.mark.slow

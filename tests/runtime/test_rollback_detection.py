@@ -145,7 +145,7 @@ def test_no_crash_is_mistaken_for_a_rollback(
         cluster.run_for(1.5)
         cluster.start(uid)
         write(cluster, uid)
-        cluster.servers[uid].ask_where("B" if uid == "A" else "A")
+        cluster.servers[uid].ask_where("B" if uid == "A" else "A")  # Sends a probe.
         cluster.run_for(0.1)
 
     assert [incarnation_id(cluster, uid) for uid in "ABC"] == [f"birth-of-{uid}" for uid in "ABC"]
@@ -197,7 +197,8 @@ def test_a_rollback_to_before_the_first_vote_is_detected(is_late: bool) -> None:
 
     assert cluster.run_until(lambda: cluster.servers["B"].replica.instance > 0, limit_seconds=5)
 
-    assert any(event.kind == "forgot" for event in cluster.trace.events)
+    has_detected_rollback = any(event.kind == "forgot" for event in cluster.trace.events)
+    assert has_detected_rollback
     cluster.run_for(2.0)
     cluster.crash("A")
     write(cluster, "C")
@@ -215,7 +216,8 @@ def test_startup_waits_only_for_an_unresponsive_peer_and_only_briefly() -> None:
         cluster.run_until(lambda: not (driver and driver.is_starting), limit_seconds=5)  # noqa: B023
         waits.append(cluster.time.now - started_at)
 
-    assert waits == pytest.approx([0.002, cluster.settings.rejoin_seconds], abs=0.001)
+    probe_timeout_seconds = cluster.settings.rejoin_seconds
+    assert waits == pytest.approx([0.002, probe_timeout_seconds], abs=0.001)
     write(cluster, "B")
 
 
@@ -324,7 +326,8 @@ def test_save_counts_go_only_to_a_peer_that_supports_them() -> None:
         return [b"stamp" in text for text, _ in server.reactor.sent_datagrams[-3:]]
 
     results = [sends_save_counts()]
-    for release in (RELEASE, 3):
+    older_release = 3
+    for release in (RELEASE, older_release):
         server.receive(to_a(WhereAreYou(birth="07be", release=release)))
         results.append(sends_save_counts())
 

@@ -71,7 +71,7 @@ def test_a_script_can_be_stopped_while_it_gets_its_arguments(keys: int, argument
     host.sandbox.compile("digest", b"return 1")
 
     with pytest.raises(sandbox.StoppedError):
-        host.sandbox.run("digest", [b"k"] * keys, [b"a"] * arguments, 2)
+        host.sandbox.run("digest", [b"k"] * keys, [b"a"] * arguments, resp_version=2)
 
 
 def test_a_script_can_be_stopped_while_json_becomes_a_table() -> None:

@@ -214,6 +214,7 @@ def test_the_trace_holds_what_happened_from_the_call_to_its_return() -> None:
     cluster.crash("C")
     kinds = [event.kind for event in cluster.trace.events]
 
+    # A link is "chosen" once a quorum has accepted it, and "resolved" when a server learns that.
     assert kinds.index("called") < kinds.index("chosen") < kinds.index("resolved")
     assert kinds.index("resolved") < kinds.index("returned")
     assert kinds[-1] == "crashed"
@@ -238,6 +239,7 @@ def test_the_master_reads_locally_and_is_replaced_after_a_crash() -> None:
 
 
 def test_a_running_timer_can_be_fired_manually() -> None:
+    """The periodic position report (SYNC) is always scheduled, but TAKEOVER is not while idle."""
     cluster = start_cluster()
     cluster.hurry("A", Timer.SYNC)
 

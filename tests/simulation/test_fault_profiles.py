@@ -1,7 +1,9 @@
 """
 Fault profiles: simulated runs that concentrate load and faults on one part of the protocol.
 
-A campaign is a batch of random runs. The audit checks each step against the specification.
+A campaign is a batch of random runs; with ``has_service``, some have Redis clients. The audit
+checks each step against the specification.
+
 Invariants are numbered: I7 (only chosen values are learned), I9 (applied once), I10 (one lease
 holder) and I12 (progress). A network's ``hindrances`` are its faults per message type, and
 ``detour`` is the probability of an extra delay.
@@ -74,6 +76,7 @@ def brief_fault(kind: FaultKind) -> Fault:
     [
         ("snapshots mixed by the sender", "transfers", "I9", 50),
         ("snapshots mixed by the receiver", "transfers", "I9", 6),
+        # "parts" is the chunked transfer of snapshots. A bid is an attempt to become master.
         ("one server without parts", "transfers", "I12", 13),
         ("lease respected from the bid", "elections", "I10", 29),
         ("acceptance without a value", "rounds", "I10", 2),
@@ -149,7 +152,7 @@ def test_a_fault_profile_is_described_and_its_faults_can_be_switched_off() -> No
     )
 
     assert plan.command_line().endswith("--focus rounds")
-    assert any("jammed" in line for line in plan.fault_plan().describe())
+    assert any("jammed" in line for line in plan.fault_plan().describe())  # Congestion.
     assert {
         *replace(plan, switched_off=SWITCHABLE_FAULTS).fault_plan().network.hindrances.values()
     } == {no_faults}
@@ -222,7 +225,7 @@ def test_a_triggered_disk_rollback_undoes_only_the_last_votes() -> None:
     for value in "xyz":
         cluster.submit("A", ("SET", value))
         cluster.run_for(0.1)
-    cluster.run_for(cluster.settings.compare_seconds)
+    cluster.run_for(cluster.settings.compare_seconds)  # The servers exchange state digests.
 
     nemesis.on_trigger("A", ON_FIRST_ACCEPT)
     cluster.run_for(0.0)

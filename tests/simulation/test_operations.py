@@ -1,7 +1,8 @@
 """
 Simulated runs with an operator, who adds, moves, wipes, recovers and restores servers.
 
-A drill restores a backup as a separate copy of the cluster. A campaign is a batch of random runs.
+A recovery forces a new cluster after quorum loss, whereas a restore starts from a backup. A drill
+restores a backup as a separate copy of the cluster. A campaign is a batch of random runs.
 Invariants are numbered: I1 (agreement), I8 (saved before sent), I12 (progress) and I23 (all members
 get the newest users file). The injected bugs are defined in injected_bugs.py; in their names,
 "founding" is bootstrap and "alarm" is the disk rollback detector.
@@ -69,6 +70,7 @@ def test_each_operator_step_completes_and_leaves_a_working_cluster(kind: StepKin
     kinds: tuple[StepKind, ...] = (StepKind.STOP, kind) if kind is StepKind.START else (kind,)
     plan = ScriptedOperatorPlan(seed=1, kinds=kinds)
 
+    # The last step checks that a bare majority can write.
     result = build_run(replace(plan, kinds=(*plan.kinds, StepKind.MAJORITY))).play()
 
     assert result.steps_taken[kind]
@@ -271,7 +273,7 @@ def test_kept_faults_also_selects_operator_steps() -> None:
 
 def test_an_operator_needs_a_cluster_that_makes_progress() -> None:
     with pytest.raises(PlanError, match="an operator needs"):
-        RunPlan(seed=1, operations=True, without=("sync",))
+        RunPlan(seed=1, operations=True, without=("sync",))  # Lagging servers never catch up.
 
 
 def test_campaigns_include_operator_runs_unless_the_storage_is_fixed() -> None:

@@ -92,7 +92,7 @@ def test_pipelining_does_not_change_which_other_strategies_are_omitted() -> None
     for number in range(40):
         usual, serial = (
             random_swarm_config(number, "ABC", strategies)
-            for strategies in (STRATEGIES, STRATEGIES[1:])
+            for strategies in (STRATEGIES, STRATEGIES[1:])  # The first is "pipelining".
         )
 
         for uid, server in usual.servers.items():
@@ -115,6 +115,7 @@ def test_one_more_strategy_or_setting_changes_nothing_else(monkeypatch: pytest.M
     monkeypatch.setitem(SETTING_CHOICES, "compare_seconds", (1.0,))
 
     for number, old in enumerate(before):
+        # "thrifty" serves as an example of a strategy that is off by default.
         new = random_swarm_config(number, "ABC", ("thrifty", *STRATEGIES))
         servers = {
             uid: replace(

@@ -17,6 +17,7 @@ from multipaxos.composition import compose
 from multipaxos.speed.batching import DATAGRAM_CHARACTERS, LINK_CHARACTERS_MAX
 
 BATCHING = compose(("batching", "resolution"))
+"""A replica class with batching, and with the mixin that drives Paxos rounds."""
 
 
 def server_with_queued_writes(*values: str) -> ManualReplica:

@@ -72,7 +72,8 @@ def copy_without_fast_path(replica: BaseReplicatedValue) -> BaseReplicatedValue:
     # Clear the cached result, so that the reference applies links itself.
     vars(reference).update(copy_attributes(replica), _precomputed=(None, None, None))
     # Remove the checker's instrumentation, which tracks only the original's current link.
-    reference.paxos.__class__ = reference.roles
+    plain_paxos_class = reference.roles
+    reference.paxos.__class__ = plain_paxos_class
     if vars(replica).get("_fast_path_id") and vars(replica)["_is_own_vote_uncounted"]:
         # The fast path counts a follower's own vote only when it falls back to the general code.
         number = reference.paxos.state.accepted_id

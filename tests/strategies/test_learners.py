@@ -112,7 +112,8 @@ def test_an_answer_waits_for_the_save_of_the_followers_deciding_vote(
     assert [decided.link for decided in outbox.save.decided] == [ACCEPT.value]
     assert (outbox.before_save, outbox.answers) == (None, (ANSWER,))
     assert sent(outbox) == [("B", replace(MASTERS_VOTE, acceptor="A"))]
-    assert server.replica.save_decides
+    reads_must_wait_for_save = server.replica.save_decides
+    assert reads_must_wait_for_save
 
 
 @WITH_AND_WITHOUT_FAST_PATH
@@ -184,7 +185,7 @@ def test_a_follower_also_gets_the_votes_on_the_links_before_its_own(busy: str) -
     cluster.run_for(0.1)
 
     assert max_latency(calls) < 1.05 * ROUND_TRIP_SECONDS
-    # Each of about seven links in flight has an early vote, and one when the master reaches it.
+    # For each of about seven links in flight, the master sends an AcceptedEarly and an Accepted.
     assert 7 <= receivers_of_masters_votes(cluster, since).count("B") <= 2 * 9
 
 
@@ -216,7 +217,8 @@ def test_five_servers_take_one_round_trip_only_if_two_votes_decide(
     if is_flexible:
         for rule in (("promise_size", "4"), ("accept_size", "2")):
             assert cluster.charter is not None
-            cluster.submit("A", (MULTIPAXOS, "RULES", "SET", str(cluster.charter.since), *rule))
+            config_version = str(cluster.charter.since)
+            cluster.submit("A", (MULTIPAXOS, "RULES", "SET", config_version, *rule))
             cluster.run_for(0.5)
     since = cluster.time.now
 

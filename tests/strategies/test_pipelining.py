@@ -79,6 +79,7 @@ EARLY_VOTE = EarlyVote(link=2, after="x", proposal_id=B1, value=Y)
 def follower(*strategies: str, early_votes: tuple[EarlyVote, ...] = ()) -> ManualReplica:
     """Return server A at link 1 under master B, whose lease it has waited out."""
     state = replace(stored_state(snapshot=LED_BY_B), early_votes=early_votes)
+    # "sync" catches up lagging servers, and "resolution" drives Paxos rounds.
     server = ManualReplica(compose(("sync", "resolution", "lease", *strategies)), state=state)
     server.start()
     server.timeout(Timer.FOREIGN_LEASE)
@@ -174,7 +175,7 @@ def test_a_server_votes_early_up_to_two_windows_ahead(beyond: int, votes: int) -
     [
         (replace(Y_AFTER_X, link=0), "B"),
         (replace(Y_AFTER_X, link=1000), "B"),
-        (replace(Y_AFTER_X, members_since=5), "B"),
+        (replace(Y_AFTER_X, members_since=5), "B"),  # The membership dates from another link.
         (Y_AFTER_X, "C"),
     ],
     ids=["closed", "far ahead", "other members", "not the master"],
@@ -307,7 +308,7 @@ def test_only_several_slow_links_in_a_row_end_the_pacing(slow_links: int, is_pac
     cluster, master = wan_cluster()
     replica: Any = cluster.servers[master].replica
     for seconds in (0.0, *[3 * ROUND_TRIP_SECONDS] * slow_links):
-        tag = replica.draw_tag()
+        tag = replica.draw_tag()  # Generates a tag, as for a new proposal.
         replica.now += seconds
         replica.tag_decided(tag)
     replica.outbox.timers.clear()
@@ -484,6 +485,7 @@ def test_a_server_without_the_strategy_stays_a_full_member(strategies: tuple[str
 
 def test_a_read_is_made_again_if_its_event_also_renews_the_lease() -> None:
     """The old lease's timer is no longer valid, and may already be timing the next renewal."""
+    # Without heartbeats, each renewal takes a link.
     cluster, master = wan_cluster(strategies=strategy_names(master=True, without=["heartbeats"]))
     cluster.run_for(0.1)
     cluster.partition([master], other_uids(cluster, master))

@@ -9,7 +9,8 @@ after its ``GRACE`` timer has fired.
 
 ``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
 and timers that it caused. An ``instance`` is a link's number. ``weather`` is the simulated
-network's model. ``equipment`` gives single servers their own class and settings.
+network's model. ``equipment`` gives single servers their own settings and class, which ``compose``
+builds from strategies (protocol mixins).
 """
 
 from collections.abc import Mapping
@@ -115,7 +116,8 @@ def test_all_servers_begin_with_the_backup_of_one(uid: str, strategies: tuple[st
         assert replica.snapshot.charter.rules.sessions_max == 50
         assert replica.founding == cluster.servers["A"].replica.founding
         assert replica.founding is not None
-        assert replica.founding.succeeds == "old" != replica.chain_id
+        predecessor_chain_id = replica.founding.succeeds
+        assert predecessor_chain_id == "old" != replica.chain_id
         assert replica.chain_id.startswith("old.")
 
 

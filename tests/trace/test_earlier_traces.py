@@ -35,6 +35,7 @@ def test_an_earlier_trace_is_drawn(events: list[TraceEvent]) -> None:
 def test_an_earlier_trace_is_explained(events: list[TraceEvent]) -> None:
     explained = explain(events)
 
+    # For each event, `why` has the id of a protocol rule and a paragraph, or None.
     explanations = [text for text in explained.why if text is not None]
     assert not any("breaks the rule" in text for _, text in explanations)
     (first_decision, *_) = explained.decisions
@@ -67,4 +68,5 @@ def test_an_earlier_trace_is_checked() -> None:
     verdict = judge([OLD_TRACE_PATH])
 
     assert verdict.violation is None
-    assert len(verdict.judged) > 0
+    checked_invariants = verdict.judged
+    assert len(checked_invariants) > 0

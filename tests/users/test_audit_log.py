@@ -54,7 +54,8 @@ def test_each_write_gets_one_audit_line_on_every_request_path(
 
     REQUEST_PATHS[request_path](ann, (b"MSET", b'a\n"\xff', b"hunter2", "é".encode(), b"hunter2"))
 
-    link = cluster.server.instance - 1
+    link_in_progress = cluster.server.instance
+    link = link_in_progress - 1
     assert read_audit_log(cluster, "server", "user", "address", "command", "keys", "link") == [
         ("A", "ann", "10.0.0.5:50000", "MSET", ['a\n"\\xff', "é"], link)
     ]
@@ -241,9 +242,9 @@ def test_a_server_does_not_start_without_its_audit_log(tmp_path: Path) -> None:
     [
         *((request_path, "FLUSHALL") for request_path in REQUEST_PATHS),
         ("with an id", "MULTIPAXOS MEMBERS REMOVE 0 B"),
-        ("alone", "MULTIPAXOS RULES SET 0 quota_mib 5"),
-        ("alone", "MULTIPAXOS HANDOVER A"),
-        ("alone", "MULTIPAXOS RECOVER other"),
+        ("alone", "MULTIPAXOS RULES SET 0 quota_mib 5"),  # Changes a replicated setting.
+        ("alone", "MULTIPAXOS HANDOVER A"),  # Transfers the mastership.
+        ("alone", "MULTIPAXOS RECOVER other"),  # Forces a new cluster after quorum loss.
         ("alone", "MULTIPAXOS BACKUP"),
         ("transaction", "SCRIPT FLUSH"),
     ],

@@ -20,5 +20,6 @@ def simulation() -> Iterator[KeeperSimulation]:
 
 @pytest.fixture(autouse=True)
 def _virtual_host(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Give a primary's term of office a virtual clock, and keep local state in *tmp_path*."""
     monkeypatch.setattr(term, "boot_seconds", lambda: asyncio.get_running_loop().time())
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))

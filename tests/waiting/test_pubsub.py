@@ -87,6 +87,7 @@ def test_a_retry_is_not_delivered_again(cluster: Cluster) -> None:
 
     for uids in ("AB", "C"):
         for uid in uids:
+            # Each request has the same id: client "c", sequence number 1.
             cluster.connect(uid, "MULTIPAXOS PROPOSE c 1 0 PUBLISH news once")
         cluster.run()
 
@@ -351,6 +352,7 @@ def test_publish_does_not_count_as_a_key_change(cluster: Cluster) -> None:
 
 
 def test_binary_channels_and_messages_arrive_as_they_were_sent(cluster: Cluster) -> None:
+    # The message begins with the prefix by which servers mark base64 strings.
     channel, text = b"\xc3\xa9\xff", b"\0mpx64:\xff\x00"
     subscriber = cluster.connect("B")
     client = cluster.connect("A")

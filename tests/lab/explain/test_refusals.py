@@ -1,7 +1,7 @@
 """
 The lab explains each reason for which a server refuses a message.
 
-The lab is a web page that replays a trace (a cluster's event log) for learners. For each event,
+The lab is a web page that replays a trace (a cluster's event log) for students. For each event,
 *why* holds a pair (id of a protocol rule, paragraph).
 
 A proposal id such as "2.A" is a number and its proposer. Number 1 is reserved for the master. To
@@ -43,6 +43,7 @@ DETAILS: dict[Reason, tuple[dict[str, object], str]] = {
     Reason.OTHER_FOUNDING: ({"chain": "other"}, "another link 0, that of chain other"),
     Reason.TOO_FAR: ({"links": 999}, "A offers a jump over 999 links."),
     Reason.BEHIND: ({"asked": 3}, "B knows what that link decided and is at link 5"),
+    # A pipelined Accept is valid only if the previous link was decided as its sender expected.
     Reason.CONDITION: ({}, "on the condition that link 4 is its own proposal"),
     Reason.AHEAD: (
         {"asked": 9},

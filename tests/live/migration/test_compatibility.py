@@ -92,6 +92,7 @@ def test_a_source_that_has_evicted_keys_fails_the_check(redis: Any, cluster: Any
     check = migrate(redis, cluster, "--check")
 
     assert (check.exit_code, "Will not work: the source evicts" in check.output) == (1, True)
+    # The advice names our command that replicates a real Valkey.
     assert "multipaxos valkey has all of Redis" in check.output
 
 
