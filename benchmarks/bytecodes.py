@@ -243,23 +243,23 @@ def cluster(options: Sequence[str], *, has_metrics: bool) -> Iterator[list[Serve
     """Run three servers with *options*, and yield them when they take turns; the master first."""
     from multipaxos.configuration.config import Config  # noqa: PLC0415 - see serve
     from multipaxos.instruments.bench.admin_client import find_lease_holder  # noqa: PLC0415
-    from multipaxos.instruments.cli import processes  # noqa: PLC0415
+    from multipaxos.instruments.cli import server_harness  # noqa: PLC0415
 
     with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
-        config = Config(cluster="count", servers=processes.loopback_servers("ABC"))
+        config = Config(cluster="count", servers=server_harness.loopback_servers("ABC"))
         # Neither timer may be due when the clocks stop.
         settings = {"lease_seconds": 120, "tell_seconds": 1}
-        processes.write_config(Path(name, "cluster.toml"), config, settings)
+        server_harness.write_config(Path(name, "cluster.toml"), config, settings)
         listener = stack.enter_context(Listener(f"{name}/turns"))
         common_options = ["--config", f"{name}/cluster.toml", "--state-dir", name, "--elect-master"]
         program = (sys.executable, __file__, name)
         running, ports, control = [], {}, {}
         for uid, server in config.servers.items():
-            metrics = f"--metrics=127.0.0.1:{processes.free_ports(1, socket.SOCK_STREAM)[0]}"
+            metrics = f"--metrics=127.0.0.1:{server_harness.free_ports(1, socket.SOCK_STREAM)[0]}"
             server_options = [*common_options, "--quiet", *options]
             if has_metrics:
                 server_options.append(metrics)
-            running.append(processes.ServerProcess(uid, server_options, program=program))
+            running.append(server_harness.ServerProcess(uid, server_options, program=program))
             stack.callback(running[-1].kill)
             ports[uid] = server.client.port
         for _ in ports:
@@ -275,7 +275,7 @@ def cluster(options: Sequence[str], *, has_metrics: bool) -> Iterator[list[Serve
                     raise click.ClickException("\n".join(["A server has ended:", *process.lines]))
             return find_lease_holder(endpoints) is not None
 
-        if not processes.wait_until(has_master, seconds=TIMEOUT_SECONDS):
+        if not server_harness.wait_until(has_master, seconds=TIMEOUT_SECONDS):
             raise click.ClickException(
                 " ".join(["No server became the master.", *running[0].lines])
             )

@@ -41,7 +41,7 @@ from benchmarks.rivals.system import (
 )
 
 from multipaxos import ClientError, ReplicatedDict, Value, connect, join
-from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.instruments.cli.server_harness import free_ports
 from multipaxos.recipes import Lock, Schedule
 
 T = TypeVar("T")

@@ -25,11 +25,11 @@ from benchmarks.rivals.system import (
     require,
     scratch_directory,
 )
-from harness.live.programs import Multipaxos, Processes, try_command, wait_for
+from harness.live.programs import Processes, RedisCompatibleCluster, try_command, wait_for
 from tools.applications.catalog import PROGRAMS, NotInstalledError
 from tools.applications.deployment import Deployment
 
-from multipaxos.instruments.cli.processes import PROGRAM, free_ports, loopback_servers
+from multipaxos.instruments.cli.server_harness import PROGRAM, free_ports, loopback_servers
 from multipaxos.valkey.child_process import find_program
 
 QUEUES = ("celery", "rq", "bullmq")
@@ -44,14 +44,14 @@ WARM_UP_PAUSE_SECONDS = 0.05
 
 def start_ours(program: Sequence[str], processes: Processes) -> str:
     """Start three servers and a proxy of *program*; return the proxy's URL."""
-    servers = Multipaxos(processes, loopback_servers("ABC"), program)
+    servers = RedisCompatibleCluster(processes, loopback_servers("ABC"), program)
     servers.start_all()
     return servers.start_proxy()
 
 
 def start_valkey(program: Sequence[str], processes: Processes) -> str:
     """Start three servers of *program*, and a Valkey that they replicate; return its URL."""
-    servers = Multipaxos(processes, loopback_servers("ABC"), program)
+    servers = RedisCompatibleCluster(processes, loopback_servers("ABC"), program)
     servers.start_all()
     return servers.start_valkey()
 

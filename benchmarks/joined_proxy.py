@@ -28,7 +28,7 @@ from benchmarks.valkey_costs import megabytes_of, succeeds
 from harness.live.programs import Processes, wait_for
 
 from multipaxos import join, redis_url
-from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.instruments.cli.server_harness import free_ports
 
 COMMANDS = (("SET", "key:__rand_int__", "x" * 64), ("GET", "key:__rand_int__"))
 

@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 
 import click
 
-from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.instruments.cli.server_harness import free_ports
 
 PROGRAM = """
 import os, sys, time

@@ -27,7 +27,7 @@ from multipaxos.configuration.config import Config
 from multipaxos.instruments.bench.admin_client import AdminClient, find_lease_holder
 from multipaxos.instruments.bench.host import read_process_usage
 from multipaxos.instruments.bench.plan import Endpoint
-from multipaxos.instruments.cli.processes import LocalCluster, loopback_servers, wait_until
+from multipaxos.instruments.cli.server_harness import LocalCluster, loopback_servers, wait_until
 from multipaxos.machines.state_machine import Command, CommandForm, Result, State, StateMachine
 
 OPTIONS = ("--elect-master", "--quiet")

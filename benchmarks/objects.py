@@ -33,7 +33,7 @@ from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.system import BenchmarkError, scratch_directory
 
 from multipaxos import BlockingReplicatedValue, Config, ReplicatedDict, ReplicatedValue
-from multipaxos.instruments.cli.processes import loopback_servers
+from multipaxos.instruments.cli.server_harness import loopback_servers
 
 TASKS = "asyncio"
 FULL = "asyncio, 200,000 seats"

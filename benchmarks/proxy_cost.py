@@ -28,7 +28,7 @@ from benchmarks.rivals.system import (
 )
 
 from multipaxos.instruments.bench.plan import Endpoint
-from multipaxos.instruments.cli.processes import PROGRAM, free_ports, wait_until
+from multipaxos.instruments.cli.server_harness import PROGRAM, free_ports, wait_until
 
 COMMANDS = {
     "`SET`": LOADS["`SET`"],

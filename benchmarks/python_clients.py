@@ -39,7 +39,7 @@ from benchmarks.rivals.system import (
 from benchmarks.rivals.zookeeper import ZooKeeper
 
 from multipaxos import AsyncValue, ReplicatedDict, connect_async, join_async, redis_url
-from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.instruments.cli.server_harness import free_ports
 from multipaxos.recipes import AsyncLock
 
 CALLERS = (1, 32)

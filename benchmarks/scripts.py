@@ -20,7 +20,7 @@ from rich.console import Console
 
 from multipaxos import connect
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import (
+from multipaxos.instruments.cli.server_harness import (
     ServerProcess,
     loopback_servers,
     terminate_all,

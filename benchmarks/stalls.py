@@ -45,7 +45,7 @@ from redis import Redis, RedisError
 from multipaxos import connect
 from multipaxos.configuration.cluster_key import format_key_file, make_key
 from multipaxos.configuration.config import Config, load_config
-from multipaxos.instruments.cli.processes import (
+from multipaxos.instruments.cli.server_harness import (
     PROGRAM,
     ServerProcess,
     loopback_servers,

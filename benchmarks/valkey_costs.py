@@ -23,9 +23,9 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from benchmarks.rivals import report
 from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.system import BenchmarkError, scratch_directory
-from harness.live.programs import Multipaxos, Processes, wait_for
+from harness.live.programs import Processes, RedisCompatibleCluster, wait_for
 
-from multipaxos.instruments.cli.processes import loopback_servers
+from multipaxos.instruments.cli.server_harness import loopback_servers
 from multipaxos.valkey.child_process import find_program
 from multipaxos.valkey.stored_format import LogHead, StorageKeys, decode_head
 
@@ -41,10 +41,10 @@ def main() -> None:
 
 
 @contextmanager
-def cluster() -> Iterator[Multipaxos]:
+def cluster() -> Iterator[RedisCompatibleCluster]:
     """Run three servers."""
     with scratch_directory() as directory, Processes(directory) as processes:
-        servers = Multipaxos(processes, loopback_servers("ABC"))
+        servers = RedisCompatibleCluster(processes, loopback_servers("ABC"))
         servers.start_all()
         yield servers
 
@@ -151,7 +151,7 @@ def failover_with(count: int) -> float:
 
 
 def writes_during_a_snapshot(
-    servers: Multipaxos, client: Any, keys: int
+    servers: RedisCompatibleCluster, client: Any, keys: int
 ) -> tuple[list[float], float]:
     """Overwrite keys until a snapshot is due. Return write latencies during it, and its length."""
     wait_for("the last snapshot", lambda: not head_of(servers).parts.incomplete)
@@ -170,7 +170,7 @@ def writes_during_a_snapshot(
     return times, seconds
 
 
-def head_of(servers: Multipaxos) -> LogHead:
+def head_of(servers: RedisCompatibleCluster) -> LogHead:
     """Return the log head, which tracks log chunks (``pieces``) and snapshot chunks (``parts``)."""
     key = StorageKeys("default").head
     while (text := servers.try_command("A", "GET", key.decode())) is None:

@@ -13,7 +13,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.composition import (
     INDISPENSABLE,
-    MASTER_ONLY,
+    MASTER_ONLY_STRATEGIES,
     NOT_EXPLORED,
     OPT_IN,
     SHORTCUTS,
@@ -39,7 +39,7 @@ def test_a_server_without_mastership_lacks_only_the_master_strategies() -> None:
     """Such a server must still respect other servers' leases."""
     names = strategy_names(master=False)
 
-    assert set(DEFAULT_STRATEGIES) - set(names) == set(MASTER_ONLY) - set(OPT_IN)
+    assert set(DEFAULT_STRATEGIES) - set(names) == set(MASTER_ONLY_STRATEGIES) - set(OPT_IN)
     assert "lease" in names
 
 

@@ -15,7 +15,7 @@ from multipaxos.machines import UnknownMachineError, find_machine, loader
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import unwrap_machine
 from multipaxos.machines.guard import GuardedMachine
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, CommandForm, Result, State, StateMachine
 
@@ -51,7 +51,7 @@ def test_every_machine_supports_pipelines() -> None:
         (f"{__name__}:Mine", ("LOOK",), None),
     ):
         machine = find_machine(name)
-        _, results = machine.apply(machine.initial(), pack([command], reads=False))
+        _, results = machine.apply(machine.initial(), pack_pipeline([command], reads=False))
         assert results == (result,)
 
 

@@ -27,7 +27,7 @@ import click
 from multipaxos import ClientError, Value, connect
 from multipaxos.cli.lock import lock as lock_command
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import (
+from multipaxos.instruments.cli.server_harness import (
     ServerProcess,
     loopback_servers,
     terminate_all,

@@ -22,7 +22,7 @@ from typing_extensions import override
 
 from multipaxos.instruments.bench.child_process import LoadProcess
 from multipaxos.instruments.bench.plan import LoadPlan
-from multipaxos.instruments.cli.processes import free_ports, wait_until
+from multipaxos.instruments.cli.server_harness import free_ports, wait_until
 
 DEBIAN_GOPATH = "/usr/share/gocode"
 LOAD_SOURCE = Path(__file__).parents[1] / "etcd_load" / "main.go"

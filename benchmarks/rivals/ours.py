@@ -18,7 +18,7 @@ from multipaxos.instruments.bench.plan import KEY_PREFIX, DataSet
 from multipaxos.instruments.bench.reply_stats import LoadResult
 from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
-from multipaxos.instruments.cli.processes import PROGRAM
+from multipaxos.instruments.cli.server_harness import PROGRAM
 
 
 class MultipaxosSystem(System):

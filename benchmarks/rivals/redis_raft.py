@@ -20,7 +20,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from typing_extensions import override
 
-from multipaxos.instruments.cli.processes import free_ports, wait_until
+from multipaxos.instruments.cli.server_harness import free_ports, wait_until
 
 MODULE, SERVER = "REDISRAFT", "REDISRAFT_SERVER"
 """The environment variables that name redisraft.so, and a redis-server of 7.2 or newer."""

@@ -17,7 +17,7 @@ from multipaxos.instruments.bench.host import is_in_memory
 from multipaxos.instruments.bench.plan import BenchError, DataSet, Endpoint, LoadPlan
 from multipaxos.instruments.bench.reply_stats import LoadResult
 from multipaxos.instruments.bench.runner import Target
-from multipaxos.instruments.cli.processes import interrupt_on_first_signal
+from multipaxos.instruments.cli.server_harness import interrupt_on_first_signal
 
 LOOPBACK = "127.0.0.1"
 START_SECONDS_MAX = 30.0

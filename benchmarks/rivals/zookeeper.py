@@ -14,7 +14,7 @@ from benchmarks.rivals.system import (
 )
 from typing_extensions import override
 
-from multipaxos.instruments.cli.processes import free_ports, wait_until
+from multipaxos.instruments.cli.server_harness import free_ports, wait_until
 
 JAR = Path("/usr/share/java/zookeeper.jar")
 MAIN_CLASS = "org.apache.zookeeper.server.quorum.QuorumPeerMain"

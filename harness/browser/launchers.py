@@ -17,7 +17,7 @@ from selenium import webdriver
 from selenium.webdriver.chrome.service import Service
 
 CHROMIUM = shutil.which("chromium")
-DRIVER = shutil.which("chromedriver")
+CHROMEDRIVER = shutil.which("chromedriver")
 SKIP_REASON = (
     "needs Debian's chromium and chromium-driver: apt-get install chromium chromium-driver"
 )
@@ -72,7 +72,7 @@ def running_browser(
     home: Path, *arguments: str, width: int, height: int, program: str | None = None
 ) -> Iterator[webdriver.Chrome]:
     """Run Chromium with the home directory *home*. Raise SystemExit if it is not installed."""
-    if CHROMIUM is None or DRIVER is None:
+    if CHROMIUM is None or CHROMEDRIVER is None:
         sys.exit(f"This {SKIP_REASON}")
     options = webdriver.ChromeOptions()
     options.binary_location = program or CHROMIUM
@@ -80,7 +80,7 @@ def running_browser(
         options.add_argument(argument)
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
     # With both executables given, Selenium does not try to download any.
-    service = Service(DRIVER, env={**os.environ, "HOME": str(home)})
+    service = Service(CHROMEDRIVER, env={**os.environ, "HOME": str(home)})
     driver = webdriver.Chrome(options=options, service=service)
     try:
         driver.set_script_timeout(SCRIPT_SECONDS_MAX)

@@ -11,7 +11,7 @@ from typing_extensions import override
 
 from multipaxos.client import Chosen, Client, ClientError, HistoryLink
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import (
+from multipaxos.instruments.cli.server_harness import (
     STOP_SECONDS_MAX,
     ServerHarness,
     ServerProcess,
@@ -24,7 +24,7 @@ from multipaxos.machines.state_machine import Result
 UIDS = ("A", "B", "C")
 WAIT_SECONDS_MAX = 60.0
 LAST_SERVER_GRACE_SECONDS = 0.1
-FAST_SETTINGS = {
+SHORT_TIMEOUT_SETTINGS = {
     "retransmit_seconds": 0.2,
     "takeover_seconds": 0.5,
     "backoff_seconds_max": 0.3,
@@ -70,7 +70,7 @@ class LiveCluster(ServerHarness):
         *,
         master: bool,
         storage: str | None = None,
-        settings: Mapping[str, float] = FAST_SETTINGS,
+        settings: Mapping[str, float] = SHORT_TIMEOUT_SETTINGS,
     ) -> None:
         """Choose ports; nothing runs yet."""
         super().__init__()
@@ -159,7 +159,7 @@ def running_cluster(
     *,
     master: bool,
     storage: str | None = None,
-    settings: Mapping[str, float] = FAST_SETTINGS,
+    settings: Mapping[str, float] = SHORT_TIMEOUT_SETTINGS,
     options: Sequence[str] = (),
 ) -> Iterator[LiveCluster]:
     """Run three servers for the duration of a ``with`` block, which begins once all vote."""

@@ -22,7 +22,7 @@ from harness.live.cluster import WAIT_SECONDS_MAX
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from multipaxos.instruments.cli.processes import PROGRAM, loopback_servers, wait_until
+from multipaxos.instruments.cli.server_harness import PROGRAM, loopback_servers, wait_until
 
 
 class KeeperProcess:

@@ -4,7 +4,7 @@ Runs Redis applications, such as job queues, against real servers. The module ha
 The first is a process supervisor, :class:`Processes`. It starts any program under a name, writes
 its output to a log file, and kills it with its children on request or at the end.
 
-The second is a cluster for Redis clients, :class:`Multipaxos`. Clients can reach it in three ways:
+The second is a cluster for Redis clients, :class:`RedisCompatibleCluster`. Clients can reach it in three ways:
 directly, finding the master with Sentinel commands; through a proxy; or through a keeper, which
 supervises a real Valkey and replicates its writes. Proxies and keepers run under the process
 supervisor.
@@ -28,9 +28,9 @@ from rich.text import Text
 from typing_extensions import override
 
 from multipaxos.configuration.config import Config, ServerConfig
-from multipaxos.instruments.cli.processes import PROGRAM, LocalCluster, free_ports, wait_until
+from multipaxos.instruments.cli.server_harness import PROGRAM, LocalCluster, free_ports, wait_until
 
-CLUSTER = "main"
+CLUSTER_NAME = "main"
 WAIT_SECONDS_MAX = 240
 """The longest wait for anything."""
 
@@ -112,7 +112,7 @@ def _append_line(path: Path, line: Text) -> None:
         log.write(f"{line.plain}\n")
 
 
-class Multipaxos(LocalCluster):
+class RedisCompatibleCluster(LocalCluster):
     """A cluster for Redis clients, with default settings. It is killed when *programs* exits."""
 
     wait_seconds_max = WAIT_SECONDS_MAX
@@ -124,7 +124,7 @@ class Multipaxos(LocalCluster):
         program: Sequence[str] = PROGRAM,
     ) -> None:
         """*program* is the command ``multipaxos``, for the servers and the proxy."""
-        super().__init__(programs.directory, Config(cluster=CLUSTER, servers=addresses))
+        super().__init__(programs.directory, Config(cluster=CLUSTER_NAME, servers=addresses))
         programs.cleanup.callback(lambda: self.kill(*self.processes))
         self.programs = programs
         self.addresses = addresses
@@ -145,7 +145,7 @@ class Multipaxos(LocalCluster):
 
     def master(self) -> str | None:
         """Return the master that a majority reports through the Sentinel API, or None."""
-        command = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", CLUSTER)
+        command = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", CLUSTER_NAME)
         replies = [try_command(host, port, *command) for host, port in self.sentinels()]
         for name, server in self.addresses.items():
             if replies.count([server.client.host, str(server.client.port)]) > len(replies) / 2:

@@ -11,13 +11,13 @@ import threading
 import time
 from pathlib import Path
 
-from harness.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX, stop_and_check_servers
+from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, WAIT_SECONDS_MAX, stop_and_check_servers
 from typing_extensions import override
 
 from multipaxos import connect
 from multipaxos.client import Client, ClientError
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import (
+from multipaxos.instruments.cli.server_harness import (
     ServerHarness,
     ServerProcess,
     loopback_servers,
@@ -37,30 +37,30 @@ class ResizableCluster(ServerHarness):
         self.directory = directory
         self.servers = loopback_servers(uids)
         self.options = options
-        self.settings = dict(FAST_SETTINGS)
+        self.settings = dict(SHORT_TIMEOUT_SETTINGS)
 
-    def config_listing(self, uids: str) -> Path:
+    def write_config_for(self, uids: str) -> Path:
         """Return the path of a configuration that lists *uids*."""
         path = self.directory / f"{uids}.toml"
         servers = {uid: self.servers[uid] for uid in uids}
         write_config(path, Config(cluster="live", servers=servers), self.settings)
         return path
 
-    def launch(self, uid: str, *, config_uids: str) -> ServerProcess:
+    def start_without_waiting(self, uid: str, *, config_uids: str) -> ServerProcess:
         """Start *uid* with a configuration that lists *config_uids*."""
         state_directory = self.directory / "state"
-        config_path = self.config_listing(config_uids)
+        config_path = self.write_config_for(config_uids)
         options = ["--config", str(config_path), "--data", str(state_directory), *self.options]
         return self.spawn(uid, options)
 
     def start(self, uid: str, *, config_uids: str) -> None:
-        """Call :meth:`launch`, and wait until the server is ready."""
-        self.launch(uid, config_uids=config_uids)
+        """Call :meth:`start_without_waiting`, and wait until the server is ready."""
+        self.start_without_waiting(uid, config_uids=config_uids)
         self.wait_until_ready(uid)
 
     def run_cli(self, name: str, *arguments: str, config_uids: str) -> tuple[int, str]:
         """Run a CLI command against the servers *config_uids*; return its exit code and output."""
-        config_path = self.config_listing(config_uids)
+        config_path = self.write_config_for(config_uids)
         options = ["--config", str(config_path), "--timeout", str(WAIT_SECONDS_MAX)]
         result = subprocess.run(
             [sys.executable, "-m", "multipaxos", name, *arguments, *options],

@@ -47,7 +47,7 @@ class Cluster:
 
     hop_seconds = 0.001
     """How long a message takes between two servers."""
-    may_halt = False
+    allows_server_halts = False
     """Whether a server may halt itself without failing the test."""
 
     def __init__(
@@ -104,7 +104,7 @@ class Cluster:
             self.start(uids)
             self.run_until_serving()
         if version:
-            self.set_rules(machine_version=version)
+            self.restart_with_settings(machine_version=version)
 
     def __enter__(self) -> Self:
         """Return the cluster."""
@@ -235,7 +235,7 @@ class Cluster:
             self.disks[uid].write(None, Save(state=state))
         self.start(uid)
 
-    def set_rules(self, value: object = None, /, **rules: int) -> None:
+    def restart_with_settings(self, value: object = None, /, **rules: int) -> None:
         """
         Restart all servers with edited snapshots.
 
@@ -252,7 +252,7 @@ class Cluster:
             self.restart(uid, replace(state, snapshot=snapshot))
         self.run_until_serving()
 
-    def forget_links(self) -> None:
+    def discard_recent_links(self) -> None:
         """Discard all recent links, so that a lagging server can only catch up from a snapshot."""
         for server in self.servers.values():
             replica: Any = server.replica
@@ -294,7 +294,7 @@ class Cluster:
 
     def _on_halt(self, uid: str, reason: str) -> None:
         self.halted[uid] = reason
-        if not self.may_halt:
+        if not self.allows_server_halts:
             pytest.fail(reason)
 
     def _record_link(self, server: Server, link: Link) -> None:

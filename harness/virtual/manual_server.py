@@ -52,7 +52,7 @@ class ManualServer:
         """The requests that the port has withdrawn. They may be answered all the same."""
         self.immediate_outcome: Outcome | None = None
         """If set, each request gets this answer without waiting."""
-        self.served: list[tuple[list[Command], type[Outcome], float]] = []
+        self.reported_to_metrics: list[tuple[list[Command], type[Outcome], float]] = []
         """What the port has reported to the metrics: commands, type of outcome, and seconds."""
 
     def connect(self) -> tuple[ClientConnection, FakeTransport]:
@@ -76,7 +76,7 @@ class ManualServer:
         self.server.connectivity.why_cut_off = NO_MAJORITY
         self.server.on_cut_off(NO_MAJORITY)
 
-    def leftover_calls(self) -> list[Any]:
+    def stop_and_list_timers(self) -> list[Any]:
         """Stop the server, and return the calls that remain on its reactor."""
         self.cluster.stop("A")
         return self.clock.getDelayedCalls()
@@ -109,4 +109,4 @@ class ManualServer:
     def _record_served(
         self, commands: Collection[Command], kind: type[Outcome], seconds: float
     ) -> None:
-        self.served.append(([*commands], kind, seconds))
+        self.reported_to_metrics.append(([*commands], kind, seconds))

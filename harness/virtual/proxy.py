@@ -40,7 +40,7 @@ class _ServerSocket(FakeTransport):
         self._receiver = receiver
         self.undelivered = b""
         self.connection: Any = None
-        if uid in harness.cluster.servers and uid not in harness.dead:
+        if uid in harness.cluster.servers and uid not in harness.down_servers:
             self.connection = harness.cluster.servers[uid].port.buildProtocol(None)
             self.connection.makeConnection(self)
             harness.sockets.append(self)
@@ -85,7 +85,7 @@ class ProxyHarness:
         """Start a proxy that is configured with the addresses of *configured_uids*."""
         self.cluster = cluster
         self.clock = cluster.reactor
-        self.dead: set[str] = set()
+        self.down_servers: set[str] = set()
         self.frozen: set[str] = set()
         self.cannot_send: set[str] = set()
         self.sockets: list[_ServerSocket] = []
@@ -120,7 +120,7 @@ class ProxyHarness:
 
     def kill(self, uid: str) -> None:
         """Close all connections to *uid*, and refuse new ones."""
-        self.dead.add(uid)
+        self.down_servers.add(uid)
         for socket in self.sockets:
             if socket.uid == uid:
                 socket.close()

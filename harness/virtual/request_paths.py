@@ -87,12 +87,12 @@ class SimulatedStore:
             has_master=has_master, uids="A" if is_single_server else "ABC", **settings
         )
         self.cluster.cut_off = set() if version == RELEASE else {"C"}
-        self.cluster.set_rules(quota_mib=quota_mib, machine_version=version)
+        self.cluster.restart_with_settings(quota_mib=quota_mib, machine_version=version)
         self.server = server = self.cluster.server
         self.changes: list[tuple[bytes, bytes | None]] = []
         self.links: list[Any] = self.cluster.links["A"]
         self.links.clear()
-        self.seconds_ago = 0
+        self.clock_set_back_seconds = 0
         """Tests set the time of day back by this much."""
         self.initial_checkpoint = server.replica.instance, server.replica.snapshot
         server.change_log.set_listener(self, self._record_changes)
@@ -176,9 +176,9 @@ def _per_command_replies(reply: Any, commands: Sequence[RawCommand]) -> list[Any
 def _send_in_transaction(
     store: Any, commands: Sequence[RawCommand], *first: RawCommand
 ) -> list[Any]:
-    store.seconds_ago = 2
+    store.clock_set_back_seconds = 2
     store.send([(b"MULTI",), *first, *commands])
-    store.seconds_ago = 0
+    store.clock_set_back_seconds = 0
     (reply,) = store.send([(b"EXEC",)])
     return _per_command_replies(reply, [*first, *commands])
 

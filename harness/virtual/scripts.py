@@ -9,7 +9,7 @@ from multipaxos.runtime.scripting.executions import ScriptBatch, ScriptExecution
 from multipaxos.runtime.scripting.executor import Executor
 from multipaxos.runtime.scripting.threads import THREADS_MAX, ScriptThreads
 
-SLOW_MARKER = b"-- slow"
+SLOW_SCRIPT_MARKER = b"-- slow"
 """A script that contains this is slow."""
 
 _executor = cache(Executor)
@@ -50,4 +50,4 @@ class InlineScriptThreads(ScriptThreads):
 
 
 def _is_slow(execution: ScriptExecution) -> bool:
-    return any(SLOW_MARKER in source for source in execution.sources.values())
+    return any(SLOW_SCRIPT_MARKER in source for source in execution.sources.values())

@@ -60,7 +60,3 @@ class ServerWithUsers(Cluster):
         client = self.connect()
         assert client.ask("AUTH", name, password) == "OK"
         return client
-
-
-running = ServerWithUsers
-"""An alias that the documentation tests use."""

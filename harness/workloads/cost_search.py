@@ -32,7 +32,7 @@ from multipaxos.machines.execution.running import run_request
 from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.keyspace import WRONG_TYPE
 from multipaxos.machines.keyspace.quota import SizedState, measure_state
-from multipaxos.machines.pipelines import pack_conditional, pack_script_effects
+from multipaxos.machines.pipelines import pack_conditional_transaction, pack_script_effects
 from multipaxos.machines.script_keyspace import ScriptKeyspace
 from multipaxos.machines.state_machine import Command, Failure, Result
 
@@ -205,7 +205,7 @@ class MeasuredCost(NamedTuple):
     result: Result
 
 
-def prepare_command(raw_command: RawCommand) -> Command:
+def decode_and_timestamp(raw_command: RawCommand) -> Command:
     """Decode and timestamp *raw_command*, as a server does."""
     command = decode_command(MACHINE, raw_command[0].decode(), raw_command[1:])
     return MACHINE.dated(command, 1_800_000_000_000)
@@ -214,7 +214,7 @@ def prepare_command(raw_command: RawCommand) -> Command:
 @cache
 def populated_state() -> SizedState:
     """Return the state in which the search runs."""
-    commands = map(prepare_command, setup_commands(SMALL_SCALE))
+    commands = map(decode_and_timestamp, setup_commands(SMALL_SCALE))
     state = MACHINE.apply_all(MACHINE.initial(), commands)[0]
     return measure_state(state)
 
@@ -256,7 +256,7 @@ def sample_costs(name: str, seed: int = 0) -> Iterator[tuple[Case, MeasuredCost]
             case = Case(name, key, seed * SAMPLES_PER_KEY + sample)
             if (raw_command := case.raw_command(SMALL_SCALE)) not in seen:
                 seen.add(raw_command)
-                cost = measure_cost(prepare_command(raw_command))
+                cost = measure_cost(decode_and_timestamp(raw_command))
                 yield case, cost
                 if isinstance(cost.result, Failure) and cost.result.text == WRONG_TYPE:
                     break
@@ -273,15 +273,15 @@ def costliest_cases(samples: list[tuple[Case, MeasuredCost]]) -> list[Case]:
 
 def repeating_requests(case: Case) -> Iterator[Command]:
     """Yield a transaction that repeats *case*, and the effects of a script that does."""
-    command = prepare_command(case.raw_command(SMALL_SCALE))
+    command = decode_and_timestamp(case.raw_command(SMALL_SCALE))
     key = case.key.decode()
     if COMMANDS[case.name].is_read:
-        yield pack_conditional([], [command] * REPEATS)
+        yield pack_conditional_transaction([], [command] * REPEATS)
         return
     # The second repetition sees the effects of the first. The last sees a fresh copy of the key.
     refill = ("COPY", "kept", key, "REPLACE")
     commands = [("COPY", key, "kept"), *[command] * (REPEATS - 1), refill, command]
-    yield pack_conditional([], commands)
+    yield pack_conditional_transaction([], commands)
     script = ScriptKeyspace(MACHINE, populated_state())
     for script_command in commands:
         script.apply(script_command)

@@ -11,7 +11,7 @@ PYTEST_DONT_REWRITE: pytest need not warn if a program has imported this before 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from multipaxos.moved import find_moved_modules
+from multipaxos.moved import install_module_aliases
 
 if TYPE_CHECKING:
     from multipaxos.client import (
@@ -86,7 +86,7 @@ __all__ = [
     "redis_url",
 ]
 
-find_moved_modules()  # Installs an import hook, so that modules' former names keep working.
+install_module_aliases()  # Installs an import hook, so that modules' former names keep working.
 
 _DEFINING_MODULES = dict.fromkeys(__all__, "multipaxos.client") | {
     "BlockingReplicatedValue": "multipaxos.embedding",

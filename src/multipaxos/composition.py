@@ -20,7 +20,7 @@ from multipaxos.chain.message_fields import (
     why_class_unsendable,
     why_message_unsendable,
 )
-from multipaxos.chain.messages import SHARED_MESSAGES, message_method, snake_name
+from multipaxos.chain.messages import CORE_MESSAGES, message_method, snake_name
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.chain.strategy import Strategy, StrategyError
@@ -95,13 +95,13 @@ def _names_where(predicate: Callable[[Strategy], bool]) -> tuple[str, ...]:
 
 OPT_IN = _names_where(lambda strategy: not strategy.is_usual)
 """Strategies that are off by default."""
-MASTER_ONLY = _names_where(lambda strategy: strategy.for_masters)
+MASTER_ONLY_STRATEGIES = _names_where(lambda strategy: strategy.for_masters)
 INDISPENSABLE = _names_where(lambda strategy: not strategy.is_removable)
 """Strategies that cannot be left out, because the other servers' guarantees rely on them."""
 NOT_EXPLORED = _names_where(lambda strategy: not strategy.is_explored)
 """Strategies that the model checker adds only on request, because they multiply its states."""
 
-NOT_PLAIN = _names_where(lambda strategy: not strategy.is_plain)
+NON_TEXTBOOK_STRATEGIES = _names_where(lambda strategy: not strategy.is_plain)
 """Strategies that a plain server omits: it has only textbook Paxos and what safety needs."""
 SHORTCUTS = "shortcuts"
 """Shorthand for NOT_PLAIN in a list of strategies to leave out."""
@@ -140,7 +140,7 @@ def messages_of(mixin: type) -> Iterator[type]:
 
 _STRATEGY_MESSAGES = [kind for mixin in ORDER for kind in messages_of(mixin)]
 MESSAGES: Mapping[str, type] = {
-    kind.__name__: kind for kind in (*SHARED_MESSAGES, *_STRATEGY_MESSAGES)
+    kind.__name__: kind for kind in (*CORE_MESSAGES, *_STRATEGY_MESSAGES)
 }
 """The built-in messages by name. Every server can decode them, with or without their strategy."""
 TIMERS: Mapping[Timer, str] = {
@@ -259,7 +259,7 @@ def strategy_names(
     :data:`SHORTCUTS`. *extra* adds strategies and their dependencies. Raises UnknownStrategyError.
     """
     if SHORTCUTS in without:
-        expanded = (*without, *NOT_PLAIN)
+        expanded = (*without, *NON_TEXTBOOK_STRATEGIES)
         without = [name for name in expanded if name != SHORTCUTS and name not in extra]
     removable = [name for name in STRATEGIES if name not in (*INDISPENSABLE, *OPT_IN)]
     for name in without:
@@ -270,7 +270,7 @@ def strategy_names(
             raise UnknownStrategyError(msg)
     left_out = [*without, *OPT_IN]
     if not master:
-        left_out += MASTER_ONLY
+        left_out += MASTER_ONLY_STRATEGIES
     extra = [name for name in extra if name not in REMOVED_STRATEGIES]
     if any(name not in STRATEGIES for name in extra):
         # These bypass hooks that a user's strategy may rely on, such as receive_accept.

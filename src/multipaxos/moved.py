@@ -96,7 +96,7 @@ class _MovedModules:
         module.__spec__ = self._specs.pop(module.__spec__.name)
 
 
-def find_moved_modules() -> None:
+def install_module_aliases() -> None:
     """Make the old names importable."""
     if not any(isinstance(finder, _MovedModules) for finder in sys.meta_path):
         sys.meta_path.insert(0, _MovedModules())

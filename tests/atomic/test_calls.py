@@ -72,7 +72,7 @@ class Account:
 def sent_requests(cluster: SocketCluster, name: str) -> list[list[str]]:
     """Return the requests that begin with *name*."""
     # The command follows the client id, the sequence number and a link number.
-    return [command for command in cluster.servers[A].proposals() if command[3] == name]
+    return [command for command in cluster.servers[A].received_proposals() if command[3] == name]
 
 
 def atomic_incrementer(store: Any) -> Callable[..., Any]:

@@ -25,7 +25,7 @@ PYTHON = (sys.executable, "-S", "-B")
 TIMEOUT_SECONDS = 100.0
 """Long enough that only a hung node times out, even on a busy machine."""
 
-NO_QUORUM_METHODS = """
+SOLUTION_WITHOUT_QUORUM = """
     def on_propose(self, client, body):
         print("got", body["value"])
         self.show(last=body["value"])

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from tests.attack.mistakes import MISTAKES
-from tests.attack.support import NO_QUORUM_METHODS, run_attack, write_server, write_solution
+from tests.attack.support import SOLUTION_WITHOUT_QUORUM, run_attack, write_server, write_solution
 
 from multipaxos.cli import main
 from multipaxos.instruments.attack.causes import likely_cause
@@ -46,7 +46,7 @@ def test_a_likely_cause_is_reported_only_if_the_run_shows_it(tmp_path: Path, nam
     "methods, expected_text",
     [
         (
-            NO_QUORUM_METHODS,
+            SOLUTION_WITHOUT_QUORUM,
             "In milestone 1, the most common causes of this are:\n- The proposer sends",
         ),
         ("    def on_propose(self, *_): self.decided(1, None)", "decided null, which no client"),

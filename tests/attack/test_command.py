@@ -9,7 +9,12 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.attack.support import NO_QUORUM_METHODS, python_command, write_server, write_solution
+from tests.attack.support import (
+    SOLUTION_WITHOUT_QUORUM,
+    python_command,
+    write_server,
+    write_solution,
+)
 
 from multipaxos.cli import main
 
@@ -52,8 +57,8 @@ def attack(options: str, command: tuple[str, ...]) -> Result:
 
 
 def test_a_failure_is_drawn_and_replays_until_the_program_is_fixed(tmp_path: Path) -> None:
-    failed = attack("--milestone 1", write_server(tmp_path, NO_QUORUM_METHODS))
-    replayed = attack("--replay attack.json", write_server(tmp_path, NO_QUORUM_METHODS))
+    failed = attack("--milestone 1", write_server(tmp_path, SOLUTION_WITHOUT_QUORUM))
+    replayed = attack("--replay attack.json", write_server(tmp_path, SOLUTION_WITHOUT_QUORUM))
     fixed = attack("--replay attack.json", write_solution(tmp_path, "one_value.py"))
 
     assert (failed.exit_code, replayed.exit_code, fixed.exit_code) == (1, 1, 0)
@@ -108,7 +113,7 @@ def test_a_failure_in_real_time_is_explained_and_can_be_shown_again() -> None:
 
 def test_a_workload_mismatch_names_the_workload_that_ran(tmp_path: Path) -> None:
     """A student may have left out --milestone."""
-    result = attack("", write_server(tmp_path, NO_QUORUM_METHODS))
+    result = attack("", write_server(tmp_path, SOLUTION_WITHOUT_QUORUM))
 
     assert "which is the workload lin-kv" in " ".join(result.output.split())
 
@@ -116,7 +121,7 @@ def test_a_workload_mismatch_names_the_workload_that_ran(tmp_path: Path) -> None
 def test_a_file_of_the_user_s_is_not_overwritten(tmp_path: Path) -> None:
     Path("attack.json").write_text("mine", encoding="utf-8")
 
-    result = attack("--milestone 1", write_server(tmp_path, NO_QUORUM_METHODS))
+    result = attack("--milestone 1", write_server(tmp_path, SOLUTION_WITHOUT_QUORUM))
 
     assert "was not overwritten" in result.output
     assert Path("attack.json").read_text(encoding="utf-8") == "mine"

@@ -15,7 +15,13 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.attack.support import NO_QUORUM_METHODS, PYTHON, SOLUTIONS, run_attack, server_source
+from tests.attack.support import (
+    PYTHON,
+    SOLUTION_WITHOUT_QUORUM,
+    SOLUTIONS,
+    run_attack,
+    server_source,
+)
 from tests.attack.test_lms_exports import write_export, zipped
 from tests.docs.commands import run_in_process
 from tests.docs.documents import blocks_in
@@ -84,7 +90,7 @@ def test_every_student_gets_a_row_and_a_result() -> None:
     """The name ``=hasty`` must be escaped, or a spreadsheet would evaluate it as a formula."""
     files = {
         "zoë.zip": zipped({"paxos/Server.py": CORRECT_SOLUTION, "paxos/test_it.py": b""}),
-        "=hasty/mine.py": server_source(NO_QUORUM_METHODS).encode(),
+        "=hasty/mine.py": server_source(SOLUTION_WITHOUT_QUORUM).encode(),
         "=hasty/test_mine.py": b"",
         "empty/": b"",
         "essay.pdf": b"",
@@ -115,7 +121,7 @@ def test_students_whose_server_never_ran_are_listed() -> None:
         "al_LATE_1_5_server.py": CORRECT_SOLUTION,
         "bo_2_6_server.py": b"import paxos",
         "cy_3_7_essay.pdf": b"",
-        "di_4_8_server.py": server_source(NO_QUORUM_METHODS).encode(),
+        "di_4_8_server.py": server_source(SOLUTION_WITHOUT_QUORUM).encode(),
     }
 
     result = course(f"grade {write_export(files)} {QUICK_OPTIONS}")
@@ -142,7 +148,7 @@ def test_the_least_nested_server_file_is_graded() -> None:
 
 def test_the_teacher_is_told_of_a_second_version() -> None:
     files = {
-        "al/server.py": server_source(NO_QUORUM_METHODS).encode(),
+        "al/server.py": server_source(SOLUTION_WITHOUT_QUORUM).encode(),
         "al/server_final.py": CORRECT_SOLUTION,
     }
     warning = "server.py is graded, but the student may have meant server_final.py."

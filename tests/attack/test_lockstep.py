@@ -16,7 +16,7 @@ import msgspec
 import pytest
 from tests.attack.mistakes import MISTAKES, Mistake
 from tests.attack.support import (
-    NO_QUORUM_METHODS,
+    SOLUTION_WITHOUT_QUORUM,
     TIMEOUT_SECONDS,
     python_command,
     run_attack,
@@ -122,7 +122,7 @@ def test_shrinking_goes_on_while_a_run_is_too_long_to_read(
 
 
 def test_a_failure_is_shrunk_to_the_steps_that_matter_and_replayed(tmp_path: Path) -> None:
-    command = write_server(tmp_path, NO_QUORUM_METHODS)
+    command = write_server(tmp_path, SOLUTION_WITHOUT_QUORUM)
 
     run = run_attack(command, 3).last_run
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
@@ -138,7 +138,7 @@ def test_a_failure_is_shrunk_to_the_steps_that_matter_and_replayed(tmp_path: Pat
 def test_a_file_of_release_0_3_replays(tmp_path: Path) -> None:
     path = Path(__file__).with_name("attack-0.3.0.json")
     saved = msgspec.json.decode(path.read_bytes(), type=SavedFailure)
-    command = write_server(tmp_path, NO_QUORUM_METHODS)
+    command = write_server(tmp_path, SOLUTION_WITHOUT_QUORUM)
 
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
         run = replay_saved_failure(program, saved)

@@ -19,14 +19,14 @@ from multipaxos.instruments.bench.reply_stats import LoadResult
 MILLISECOND_NS = 1_000_000
 
 
-def histogram_of(*milliseconds: float) -> Histogram:
+def latency_histogram_ms(*milliseconds: float) -> Histogram:
     histogram = Histogram()
     for latency_ms in milliseconds:
         histogram.add(round(latency_ms * MILLISECOND_NS))
     return histogram
 
 
-def load_result(
+def make_load_result(
     *slices: Histogram,
     writes: int = 0,
     reads: int = 0,
@@ -57,13 +57,15 @@ def measurement(
     observed: ServerObservation | None = None,
 ) -> Measurement:
     """Return a measurement of two slices, each with writes of these latencies."""
-    slices = histogram_of(*milliseconds), histogram_of(*milliseconds)
-    result = load_result(*slices, writes=2 * len(milliseconds), gap_seconds=0.07)
-    server_observation = observed or observation(servers=servers)
+    slices = latency_histogram_ms(*milliseconds), latency_histogram_ms(*milliseconds)
+    result = make_load_result(*slices, writes=2 * len(milliseconds), gap_seconds=0.07)
+    server_observation = observed or example_server_usage(servers=servers)
     return build_measurement(load or Load(), [result], server_observation)
 
 
-def observation(*, servers: int = 3, killed: tuple[str, float] | None = None) -> ServerObservation:
+def example_server_usage(
+    *, servers: int = 3, killed: tuple[str, float] | None = None
+) -> ServerObservation:
     """
     Return the servers' resource usage over 0.2 s. The master, A, uses the most CPU.
 

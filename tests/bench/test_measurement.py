@@ -9,7 +9,12 @@ of replies according to clients and to servers, ``uses`` is each server's resour
 from dataclasses import replace
 
 import pytest
-from tests.bench.examples import histogram_of, load_result, measurement, observation
+from tests.bench.examples import (
+    example_server_usage,
+    latency_histogram_ms,
+    make_load_result,
+    measurement,
+)
 
 from multipaxos.instruments.bench.measurement import build_measurement
 from multipaxos.instruments.bench.metrics import Counts
@@ -18,10 +23,14 @@ from multipaxos.instruments.bench.runner import split_plan
 
 
 def test_the_results_of_several_processes_are_summed() -> None:
-    first = load_result(histogram_of(1), histogram_of(1, 1), writes=3, errors={"busy": 1})
-    second = load_result(histogram_of(9), histogram_of(1), writes=1, reads=2, errors={"busy": 2})
+    first = make_load_result(
+        latency_histogram_ms(1), latency_histogram_ms(1, 1), writes=3, errors={"busy": 1}
+    )
+    second = make_load_result(
+        latency_histogram_ms(9), latency_histogram_ms(1), writes=1, reads=2, errors={"busy": 2}
+    )
 
-    measured = build_measurement(Load(), [first, second], observation())
+    measured = build_measurement(Load(), [first, second], example_server_usage())
 
     assert measured.requests_per_second == pytest.approx(5 / 0.2)
     slice_rates = [time_slice.requests_per_second for time_slice in measured.slices]
@@ -47,9 +56,9 @@ def test_each_servers_resource_use_is_reported() -> None:
 def test_costs_are_reported_per_write() -> None:
     """Each of the three servers counts every link, so a count of 9 means 3 links."""
     counts = Counts(answers=12, saves=24, messages=48, links=9)  # Saves are writes to disk.
-    result = load_result(histogram_of(1), writes=12)
+    result = make_load_result(latency_histogram_ms(1), writes=12)
 
-    measured = build_measurement(Load(), [result], replace(observation(), counts=counts))
+    measured = build_measurement(Load(), [result], replace(example_server_usage(), counts=counts))
 
     assert measured.saves_per_write == 2
     assert measured.messages_per_write == 4
@@ -65,8 +74,8 @@ def test_clients_and_servers_must_agree_on_the_answer_count(
     counted: int, unknown: int, *, is_fault: bool
 ) -> None:
     """The servers' count may be higher only by requests whose outcome the clients do not know."""
-    result = load_result(histogram_of(1), writes=7, reads=3, unknown=unknown)
-    observed = replace(observation(), counts=Counts(answers=counted))
+    result = make_load_result(latency_histogram_ms(1), writes=7, reads=3, unknown=unknown)
+    observed = replace(example_server_usage(), counts=Counts(answers=counted))
 
     measured = build_measurement(Load(), [result], observed, ["2 acknowledged writes are lost."])
 
@@ -76,12 +85,14 @@ def test_clients_and_servers_must_agree_on_the_answer_count(
 
 
 def test_costs_are_unknown_without_metrics() -> None:
-    without_usage = replace(observation(), before={}, after={})
-    result = load_result(histogram_of(), reads=1)
+    without_usage = replace(example_server_usage(), before={}, after={})
+    result = make_load_result(latency_histogram_ms(), reads=1)
 
     measured = build_measurement(Load(reads=1.0), [result], without_usage)
     idle = build_measurement(
-        Load(reads=1.0), [result], replace(observation(), counts=Counts(answers=1, saves=3))
+        Load(reads=1.0),
+        [result],
+        replace(example_server_usage(), counts=Counts(answers=1, saves=3)),
     )
 
     assert measured.uses == []
@@ -91,7 +102,7 @@ def test_costs_are_unknown_without_metrics() -> None:
 
 
 def test_a_failover_is_the_longest_time_without_an_answer() -> None:
-    measured = measurement(observed=observation(killed=("B", 0.11)))
+    measured = measurement(observed=example_server_usage(killed=("B", 0.11)))
 
     assert measured.failover is not None
     assert (measured.failover.killed, measured.failover.killed_seconds) == ("B", 0.11)

@@ -12,7 +12,12 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.bench.examples import histogram_of, load_result, measurement, observation
+from tests.bench.examples import (
+    example_server_usage,
+    latency_histogram_ms,
+    make_load_result,
+    measurement,
+)
 
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.instruments.bench.figures import over_time_figure, throughput_figure, write_plots
@@ -121,7 +126,7 @@ def test_throughput_is_plotted_against_latency() -> None:
 
 def test_a_failover_is_marked() -> None:
     # B is killed 0.11 s into the run.
-    figure = over_time_figure([measurement(observed=observation(killed=("B", 0.11)))])
+    figure = over_time_figure([measurement(observed=example_server_usage(killed=("B", 0.11)))])
     plain = over_time_figure([measurement()])
 
     labels = [text.get_text() for text in figure.axes[0].get_legend().get_texts()]  # type: ignore[union-attr]
@@ -131,9 +136,9 @@ def test_a_failover_is_marked() -> None:
 
 @pytest.mark.slow
 def test_plots_are_written_in_all_formats(tmp_path: Path) -> None:
-    slices = histogram_of(1.0), histogram_of(), histogram_of(2.0)
-    result = load_result(*slices, writes=2, gap_seconds=0.1)
-    failover = build_measurement(Load(), [result], observation(killed=("B", 0.11)))
+    slices = latency_histogram_ms(1.0), latency_histogram_ms(), latency_histogram_ms(2.0)
+    result = make_load_result(*slices, writes=2, gap_seconds=0.1)
+    failover = build_measurement(Load(), [result], example_server_usage(killed=("B", 0.11)))
 
     written = write_plots(tmp_path, [measurement(), failover])
 

@@ -6,7 +6,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness.browser.launchers import CHROMIUM, DRIVER, SKIP_REASON, running_browser, running_lab
+from harness.browser.launchers import (
+    CHROMEDRIVER,
+    CHROMIUM,
+    SKIP_REASON,
+    running_browser,
+    running_lab,
+)
 from harness.browser.page import Page
 from selenium import webdriver
 
@@ -37,7 +43,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if here in item.path.parents:
             item.add_marker("browser")
-            if not (CHROMIUM and DRIVER):
+            if not (CHROMIUM and CHROMEDRIVER):
                 item.add_marker(pytest.mark.skip(reason=SKIP_REASON))
 
 

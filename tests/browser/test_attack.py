@@ -12,7 +12,7 @@ from harness.browser.launchers import running_attack
 from harness.browser.page import Page
 from selenium import webdriver
 from selenium.webdriver.common.keys import Keys
-from tests.attack.support import NO_QUORUM_METHODS, write_server
+from tests.attack.support import SOLUTION_WITHOUT_QUORUM, write_server
 
 
 def test_a_failure_is_stepped_through_and_forked(
@@ -20,7 +20,7 @@ def test_a_failure_is_stepped_through_and_forked(
 ) -> None:
     """The log line contains HTML, which must be shown as text."""
     monkeypatch.chdir(tmp_path)
-    command = write_server(tmp_path, NO_QUORUM_METHODS.replace('"got"', '"<b>got</b>"'))
+    command = write_server(tmp_path, SOLUTION_WITHOUT_QUORUM.replace('"got"', '"<b>got</b>"'))
 
     with running_attack("--milestone", "1", "--timeout", "100", "--", *command) as url:
         page = Page(chromium, url)

@@ -14,7 +14,7 @@ from harness.browser.page import Page
 from selenium import webdriver
 
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import loopback_servers, write_config
+from multipaxos.instruments.cli.server_harness import loopback_servers, write_config
 
 SERVER_CARD_SELECTOR = '.live-card[data-server="{}"]'
 

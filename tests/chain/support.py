@@ -33,7 +33,9 @@ from multipaxos.machines.state_machine import Command, StateMachine
 
 CHAIN_ID = "chain-1"
 INITIAL_MEMBERS = (("A", "birth-of-A"), ("B", "birth-of-B"), ("C", "birth-of-C"))
-LEGACY_LINK_0 = Founding(chain_id=CHAIN_ID, machine_kind="register", founders=INITIAL_MEMBERS)
+LINK_0_WITHOUT_SETTINGS = Founding(
+    chain_id=CHAIN_ID, machine_kind="register", founders=INITIAL_MEMBERS
+)
 """Link 0 as an older release wrote it, without replicated settings."""
 REPLICATED_SETTINGS = Rules(sessions_max=9)
 CLUSTER_CONFIG = Charter(
@@ -42,7 +44,7 @@ CLUSTER_CONFIG = Charter(
     since=0,  # The link that last changed the configuration.
 )
 FIRST_PROPOSAL_OF_B = ProposalID(2, "B")
-MASTER_B = NewMaster(uid="B", lease_seconds=2.0, bid="bid-of-B")
+LINK_ELECTING_B = NewMaster(uid="B", lease_seconds=2.0, bid="bid-of-B")
 
 
 def applied_commands(effect: LinkEffect) -> tuple[Command, ...]:
@@ -50,20 +52,20 @@ def applied_commands(effect: LinkEffect) -> tuple[Command, ...]:
     return effect.changes[0].commands if effect.changes else ()
 
 
-def request(number: int = 1, client: str = "client") -> RequestID:
+def make_request_id(number: int = 1, client: str = "client") -> RequestID:
     return RequestID(client, number)
 
 
-def write(value: str, number: int = 1, client: str = "client", *, since: int = 1) -> Update:
+def write_update(value: str, number: int = 1, client: str = "client", *, since: int = 1) -> Update:
     """Return a request to set *value*, first sent while link *since* was in progress."""
-    return Update(request_id=request(number, client), command=("SET", value), since=since)
+    return Update(request_id=make_request_id(number, client), command=("SET", value), since=since)
 
 
-def read(number: int = 1, client: str = "reader", *, since: int = 1) -> Update:
-    return Update(request_id=request(number, client), command=("GET",), since=since)
+def read_update(number: int = 1, client: str = "reader", *, since: int = 1) -> Update:
+    return Update(request_id=make_request_id(number, client), command=("GET",), since=since)
 
 
-def link_of(*updates: Update) -> Updates:
+def link_with_updates(*updates: Update) -> Updates:
     return Updates(updates=updates)
 
 
@@ -72,7 +74,7 @@ def stored_state(
     *,
     birth: str | None = None,
     instance: int = 1,
-    founding: Founding | None = LEGACY_LINK_0,
+    founding: Founding | None = LINK_0_WITHOUT_SETTINGS,
     founders: tuple[tuple[PeerID, str], ...] = INITIAL_MEMBERS,
     votes_from: int = 0,
     acceptor: AcceptorState | None = None,
@@ -133,10 +135,10 @@ class ManualReplica:
         return self.replica.take_outbox()
 
     def write(self, value: str, number: int = 1, client: str = "client") -> Outbox:
-        return self.submit(request(number, client), ("SET", value))
+        return self.submit(make_request_id(number, client), ("SET", value))
 
     def read(self, number: int = 1, client: str = "reader") -> Outbox:
-        return self.submit(request(number, client), ("GET",))
+        return self.submit(make_request_id(number, client), ("GET",))
 
     def timeout(self, timer: Timer) -> Outbox:
         self.replica.timeout(timer)
@@ -191,14 +193,14 @@ class ManualReplica:
         return outbox
 
     def catch_up(
-        self, instance: int, snapshot: Snapshot, founding: Founding = LEGACY_LINK_0
+        self, instance: int, snapshot: Snapshot, founding: Founding = LINK_0_WITHOUT_SETTINGS
     ) -> Outbox:
         """Deliver a *snapshot* of the state after all links below *instance*."""
         message = CatchUp(founding=founding, snapshot=snapshot)
         return self.receive(message, instance=instance, chain_id=founding.chain_id)
 
 
-def sent(outbox: Outbox, *kinds: type) -> list[tuple[PeerID, object]]:
+def sent_messages(outbox: Outbox, *kinds: type) -> list[tuple[PeerID, object]]:
     """Return (receiver, message) for each sent message, optionally only of these *kinds*."""
     return [
         (envelope.receiver, envelope.message)
@@ -208,7 +210,7 @@ def sent(outbox: Outbox, *kinds: type) -> list[tuple[PeerID, object]]:
     ]
 
 
-def timers(outbox: Outbox) -> dict[Timer, float | None]:
+def timer_changes(outbox: Outbox) -> dict[Timer, float | None]:
     """Return the seconds of each changed timer; None if it was cancelled."""
     return outbox.timers
 

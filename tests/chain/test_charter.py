@@ -13,10 +13,10 @@ import pytest
 from tests.chain.support import (
     CLUSTER_CONFIG,
     INITIAL_MEMBERS,
-    LEGACY_LINK_0,
+    LINK_0_WITHOUT_SETTINGS,
     REPLICATED_SETTINGS,
     applied_commands,
-    request,
+    make_request_id,
 )
 
 from composable_paxos import Quorums
@@ -244,7 +244,7 @@ def test_link_0_has_the_first_configuration() -> None:
     effect = apply_link(Snapshot(), 0, founding, machine=Register(), sessions_max=1)
 
     assert effect.snapshot.charter == initial_charter(founding) == CLUSTER_CONFIG
-    assert initial_charter(LEGACY_LINK_0) is None
+    assert initial_charter(LINK_0_WITHOUT_SETTINGS) is None
 
 
 # ------------------------------------------------------------------------------------- in the chain
@@ -252,7 +252,7 @@ def test_link_0_has_the_first_configuration() -> None:
 
 def update(number: int, *command: str, client: str = "operator", since: int = 1) -> Update:
     """Return a client's request, first sent while link *since* was in progress."""
-    return Update(request_id=request(number, client), command=command, since=since)
+    return Update(request_id=make_request_id(number, client), command=command, since=since)
 
 
 def test_a_change_of_members_is_an_ordinary_update() -> None:

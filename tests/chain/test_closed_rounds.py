@@ -5,7 +5,7 @@ Tests a single event in which a server starts a Paxos round and then learns that
 messages that the event sends. Strategies are a replica's mixins, and ``instance`` is a link number.
 """
 
-from tests.strategies.support import WITHOUT_MASTER
+from tests.strategies.support import STRATEGIES_WITHOUT_MASTER
 
 from composable_paxos import Prepare
 from multipaxos.chain.links import Nothing, RequestID
@@ -14,7 +14,9 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
 def test_no_prepare_is_sent_without_its_senders_own_promise() -> None:
     """The promise for the decided link is never saved, so its Prepare must not be sent."""
-    cluster = SimulatedCluster(("A", "B", "C"), seed=0, strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(
+        ("A", "B", "C"), seed=0, strategies=STRATEGIES_WITHOUT_MASTER, founded=True
+    )
     cluster.start()
     cluster.run_for(2)
     replica = cluster.servers["A"].replica

@@ -28,7 +28,7 @@ def cluster_over_limit(limit, *, is_protected=True):
     cluster = Cluster(uids="A", options={"protects_database_0": is_protected})
     cluster.connect().ask_all(("SELECT", 1), ("SET", "large", "x" * 3 * MIB))
     if limit == "quota":
-        cluster.set_rules(quota_mib=1)
+        cluster.restart_with_settings(quota_mib=1)
     else:
         cluster.server.requests.admission.headroom = Headroom(
             limit_bytes=4 * MIB, used_bytes=lambda _: 0

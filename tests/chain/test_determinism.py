@@ -7,7 +7,13 @@ The charter is the replicated configuration: the members, and shared settings ca
 from dataclasses import fields, replace
 
 import pytest
-from tests.chain.support import CLUSTER_CONFIG, ManualReplica, link_of, request, stored_state
+from tests.chain.support import (
+    CLUSTER_CONFIG,
+    ManualReplica,
+    link_with_updates,
+    make_request_id,
+    stored_state,
+)
 
 from multipaxos.chain.links import NewMaster, Snapshot, Update
 from multipaxos.chain.settings import Settings
@@ -19,7 +25,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import running
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace import cost, legacy_cost_limits, page_store, pages
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.state_machine import Command
 
 COMMANDS: tuple[Command, ...] = (
@@ -33,7 +39,7 @@ COMMANDS: tuple[Command, ...] = (
     ("CAS", "b", "2", "4"),
     ("DEL", "c", "d"),
     ("SCAN", "0", "COUNT", "1"),
-    pack([("SET", "e", "5"), ("GET", "e")], reads=False),
+    pack_pipeline([("SET", "e", "5"), ("GET", "e")], reads=False),
     # Change a replicated setting, if the configuration's version is still 0.
     ("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "3"),
     ("NONSENSE",),
@@ -51,8 +57,10 @@ def snapshot_with(settings: Settings) -> Snapshot:
     server = ManualReplica(state=state, settings=settings, machine=PipelinedMachine(Dictionary()))
     for number, command in enumerate(COMMANDS, 1):
         # `since` is the earliest link that could hold the request.
-        update = Update(request_id=request(1, f"client-{number}"), command=command, since=number)
-        server.decide(link_of(update))
+        update = Update(
+            request_id=make_request_id(1, f"client-{number}"), command=command, since=number
+        )
+        server.decide(link_with_updates(update))
     # `bid` identifies B's proposal to become master.
     server.decide(NewMaster(uid="B", lease_seconds=2.0, bid="b"))
     return server.replica.snapshot

@@ -8,7 +8,7 @@ client's request, first sent while link *since* was in progress.
 
 import pytest
 from immutables import Map
-from tests.chain.support import CLUSTER_CONFIG, link_of, request
+from tests.chain.support import CLUSTER_CONFIG, link_with_updates, make_request_id
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import DecidedLink, Snapshot, Update
@@ -24,7 +24,9 @@ def snapshot_after(*commands: Command, has_members: bool = True) -> Snapshot:
     """Apply each command in its own link, starting from the empty state."""
     snapshot = Snapshot(value=MACHINE.initial(), charter=CLUSTER_CONFIG if has_members else None)
     for number, command in enumerate(commands, 1):
-        link = link_of(Update(request_id=request(number), command=command, since=number))
+        link = link_with_updates(
+            Update(request_id=make_request_id(number), command=command, since=number)
+        )
         snapshot = apply_link(snapshot, number, link, machine=MACHINE, sessions_max=9).snapshot
     return snapshot
 
@@ -34,7 +36,9 @@ def test_equal_links_give_equal_digests() -> None:
     links = [
         DecidedLink(
             number=number,
-            link=link_of(Update(request_id=request(number), command=command, since=number)),
+            link=link_with_updates(
+                Update(request_id=make_request_id(number), command=command, since=number)
+            ),
         )
         for number, command in enumerate(commands, 1)
     ]

@@ -10,14 +10,14 @@ event, and a ``memoryless`` server has no state yet.
 from dataclasses import replace
 
 from tests.chain.support import (
-    LEGACY_LINK_0,
+    LINK_0_WITHOUT_SETTINGS,
     ManualReplica,
     events,
-    link_of,
-    request,
-    sent,
+    link_with_updates,
+    make_request_id,
+    sent_messages,
     stored_state,
-    write,
+    write_update,
 )
 from typing_extensions import override
 
@@ -29,7 +29,7 @@ from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.register import FirstRegister
 
-VALUE = link_of(write("x"))
+VALUE = link_with_updates(write_update("x"))
 
 
 class ChangesDurableState(BaseReplicatedValue):
@@ -69,7 +69,7 @@ def test_a_promise_is_saved_in_the_event_that_makes_it() -> None:
 
     assert outbox.save is not None
     assert outbox.save.state.acceptor.promised_id == ProposalID(2, "B")
-    assert [type(message) for _, message in sent(outbox)] == [Promise]
+    assert [type(message) for _, message in sent_messages(outbox)] == [Promise]
 
 
 def test_an_empty_server_saves_its_incarnation_id_before_it_sends_anything() -> None:
@@ -104,7 +104,7 @@ def test_a_server_resumes_where_it_was() -> None:
     outbox = resumed.receive(Prepare(proposal_id=ProposalID(3, "C")), sender="C")
 
     assert server.state.acceptor.accepted_value == VALUE
-    assert sent(outbox) == [
+    assert sent_messages(outbox) == [
         (
             "C",
             Promise(
@@ -145,19 +145,19 @@ def test_a_message_to_oneself_stays_off_the_network() -> None:
 
     assert outbox.save is not None
     assert outbox.save.state.acceptor.accepted_id == ProposalID(2, "A")
-    assert [receiver for receiver, _ in sent(outbox, Accept)] == ["B", "C"]
-    assert [receiver for receiver, _ in sent(outbox, Accepted)] == ["B", "C"]
+    assert [receiver for receiver, _ in sent_messages(outbox, Accept)] == ["B", "C"]
+    assert [receiver for receiver, _ in sent_messages(outbox, Accepted)] == ["B", "C"]
 
 
 def test_a_message_to_oneself_about_a_closed_link_is_dropped() -> None:
     server = ManualReplica()
     server.replica.send("A", Prepare(proposal_id=ProposalID(2, "A")))
 
-    server.replica.install(9, LEGACY_LINK_0, Snapshot())
+    server.replica.install(9, LINK_0_WITHOUT_SETTINGS, Snapshot())
     outbox = server.replica.take_outbox()
 
     assert server.state.acceptor == AcceptorState()
-    assert sent(outbox) == []
+    assert sent_messages(outbox) == []
 
 
 def test_taking_the_outbox_empties_it() -> None:
@@ -189,7 +189,7 @@ def test_of_several_changes_of_a_timer_the_last_one_counts() -> None:
 def test_only_a_client_that_waits_here_is_answered() -> None:
     server = ManualReplica()
 
-    server.replica.answer(request(), Refused(reason="no"))
+    server.replica.answer(make_request_id(), Refused(reason="no"))
 
     assert server.replica.take_outbox().answers == ()
 
@@ -197,10 +197,10 @@ def test_only_a_client_that_waits_here_is_answered() -> None:
 def test_a_client_is_answered_once_for_each_time_it_asked() -> None:
     server = ManualReplica()
     server.write("x")
-    answers = server.decide(link_of(write("x"))).answers
+    answers = server.decide(link_with_updates(write_update("x"))).answers
     assert [answer.outcome for answer in answers] == [Chosen(link=1, result=True)]
 
-    server.replica.answer(request(), Refused(reason="no"))
+    server.replica.answer(make_request_id(), Refused(reason="no"))
 
     assert server.replica.take_outbox().answers == ()
 
@@ -246,7 +246,7 @@ def test_an_untraced_server_records_no_events() -> None:
     untraced = ManualReplica(machine=machine)
     untraced.replica.is_watched = False  # Turn tracing off.
     number = ProposalID(2, "B")
-    link = link_of(write("x"))
+    link = link_with_updates(write_update("x"))
 
     for message in (
         Prepare(proposal_id=ProposalID(1, "B")),  # It is refused: that number is the master's.

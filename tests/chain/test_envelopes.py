@@ -9,15 +9,15 @@ are incarnation ids, ``founding`` is link 0, and ``newborn`` means that the peer
 
 import pytest
 from tests.chain.support import (
-    LEGACY_LINK_0,
+    LINK_0_WITHOUT_SETTINGS,
     ManualReplica,
     events,
-    link_of,
+    link_with_updates,
+    make_request_id,
     refusals,
-    request,
-    sent,
+    sent_messages,
     stored_state,
-    write,
+    write_update,
 )
 
 from composable_paxos import Accept, Accepted, Nack, Prepare, Promise, ProposalID
@@ -25,7 +25,7 @@ from multipaxos.chain.effects import Outbox
 from multipaxos.chain.events import EventKind, Reason
 from multipaxos.chain.links import DecidedLink, Nothing, Snapshot
 from multipaxos.chain.messages import (
-    SHARED_MESSAGES,
+    CORE_MESSAGES,
     Answered,
     CatchUp,
     ChainMessage,
@@ -47,16 +47,18 @@ POSITION_REPORT = IAmAt(
     newborn=False,
     may_have_voted_on=4,
     founders=(),
-    founding=LEGACY_LINK_0,
+    founding=LINK_0_WITHOUT_SETTINGS,
 )
 MESSAGES_THAT_NEED_STATE: list[ChainMessage] = [
     Sync(votes_from=0),  # A periodic position report. Its sender may vote from link 0 on.
-    CatchUp(founding=LEGACY_LINK_0, snapshot=Snapshot()),
+    CatchUp(founding=LINK_0_WITHOUT_SETTINGS, snapshot=Snapshot()),
     Decided(links=(DecidedLink(number=1, link=Nothing()),)),  # Link 1 is a no-op.
-    SnapshotPart(founding=LEGACY_LINK_0, at=9, number=0, is_last=False, snapshot=Snapshot()),
+    SnapshotPart(
+        founding=LINK_0_WITHOUT_SETTINGS, at=9, number=0, is_last=False, snapshot=Snapshot()
+    ),
     FetchPart(at=9, number=1),  # Requests chunk 1 of the snapshot at link 9.
-    Forward(updates=(write("x"),)),  # Passes a client's request to the leader.
-    Answered(request_id=request(), link=1, result=None),  # The reply to a forwarded read.
+    Forward(updates=(write_update("x"),)),  # Passes a client's request to the leader.
+    Answered(request_id=make_request_id(), link=1, result=None),  # The reply to a forwarded read.
     OtherChain(),
 ]
 
@@ -66,7 +68,7 @@ def test_messages_of_another_chain_are_refused_and_their_sender_is_notified() ->
 
     outbox = server.receive(PREPARE, chain_id="chain-2")
 
-    assert sent(outbox) == [("B", OtherChain())]
+    assert sent_messages(outbox) == [("B", OtherChain())]
     assert outbox.send[0].chain_id == "chain-1"
     assert refusals(outbox) == ["it is for chain chain-2, this is chain chain-1"]
     assert outbox.save is None
@@ -76,20 +78,20 @@ def test_a_chain_mismatch_report_is_not_answered_with_another() -> None:
     """The servers would reply for ever. A position request reveals if a chain was replaced."""
     outbox = ManualReplica().receive(OtherChain(), chain_id="chain-2")
 
-    assert [type(message) for _, message in sent(outbox)] == [WhereAreYou]
+    assert [type(message) for _, message in sent_messages(outbox)] == [WhereAreYou]
     assert ManualReplica().receive(OtherChain()) == Outbox()
 
 
-@pytest.mark.parametrize("local_link_0", [None, LEGACY_LINK_0])
+@pytest.mark.parametrize("local_link_0", [None, LINK_0_WITHOUT_SETTINGS])
 def test_an_empty_chain_id_matches_any_chain(local_link_0: object) -> None:
     """Before link 0 is known, nobody can say that the chains differ."""
     server = ManualReplica(
-        state=stored_state(founding=LEGACY_LINK_0 if local_link_0 else None, instance=0)
+        state=stored_state(founding=LINK_0_WITHOUT_SETTINGS if local_link_0 else None, instance=0)
     )
 
     outbox = server.receive(PREPARE, chain_id="" if local_link_0 else "chain-1")
 
-    assert [type(message) for _, message in sent(outbox)] == [Promise]
+    assert [type(message) for _, message in sent_messages(outbox)] == [Promise]
 
 
 @pytest.mark.parametrize(
@@ -114,7 +116,7 @@ def test_a_server_without_state_takes_no_part_in_a_chain(
 
     outbox = server.receive(message, instance=4)
 
-    assert sent(outbox) == []
+    assert sent_messages(outbox) == []
     assert refusals(outbox) == ["this server has no state yet"]
 
 
@@ -124,7 +126,7 @@ def test_a_server_without_state_votes_on_link_0() -> None:
 
     outbox = server.receive(PREPARE, chain_id="")
 
-    assert [type(message) for _, message in sent(outbox)] == [Promise]
+    assert [type(message) for _, message in sent_messages(outbox)] == [Promise]
     assert outbox.save is not None
     assert outbox.save.state.acceptor.promised_id == B2
 
@@ -146,7 +148,7 @@ def test_a_position_request_and_its_reply_pass_every_check(
     [
         message
         for message in MESSAGES_THAT_NEED_STATE
-        if type(message) in SHARED_MESSAGES and type(message) is not Forward
+        if type(message) in CORE_MESSAGES and type(message) is not Forward
     ],
 )
 def test_the_base_class_ignores_messages_for_strategies(message: ChainMessage) -> None:
@@ -196,7 +198,7 @@ def test_requests_about_other_links_get_no_vote(
 
 def test_a_late_acceptance_does_not_count_for_another_link() -> None:
     server = ManualReplica()
-    link = link_of(write("x"))
+    link = link_with_updates(write_update("x"))
     server.receive(Accepted(acceptor="B", proposal_id=B2, value=link), instance=0)
 
     server.receive(Accepted(acceptor="C", proposal_id=B2, value=link), sender="C", instance=1)

@@ -58,7 +58,7 @@ def test_only_the_chain_package_assigns_the_guarded_state():
 )
 def test_a_server_whose_state_regresses_halts_before_it_saves_or_sends(expected_error):
     cluster = Cluster(has_master=False)
-    cluster.may_halt = True
+    cluster.allows_server_halts = True
     cluster.ask("SET key value")
     replica = cluster.server.replica
     driver = cluster.server.driver

@@ -69,7 +69,7 @@ def read(command: Command, scan_index: ScanIndex | None = None) -> Result:
         ("SCAN", "0", "COUNT", "10000"),
         ("SCAN", "0", "COUNT", "1000", "MATCH", "*7 é"),
         ("SCAN", "4000000000", "COUNT", "50"),
-        pipelines.pack([("KEYS", "a"), ("GET", "a"), ("DBSIZE",)], reads=True),
+        pipelines.pack_pipeline([("KEYS", "a"), ("GET", "a"), ("DBSIZE",)], reads=True),
     ],
     ids=str,
 )
@@ -83,7 +83,7 @@ def test_the_results_of_many_incremental_reads_are_bounded(monkeypatch: pytest.M
         "multipaxos.machines.execution.incremental_reads.REPLY_CHARACTERS_MAX", 1000
     )
 
-    assert read(pipelines.pack([("KEYS", "*")] * 1000, reads=True)) == REPLY_TOO_LONG
+    assert read(pipelines.pack_pipeline([("KEYS", "*")] * 1000, reads=True)) == REPLY_TOO_LONG
 
 
 def test_a_scan_finds_every_key_that_existed_throughout() -> None:

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from immutables import Map
 from msgspec import Raw
-from tests.runtime.fake_sockets import from_a
+from tests.runtime.fake_sockets import envelope_from_a
 
 from composable_paxos import Accept, ProposalID
 from multipaxos.chain.links import DecidedLink, RequestID, Update, Updates
@@ -22,7 +22,12 @@ from multipaxos.machines.collections import tree
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.databases import append_database
-from multipaxos.machines.pipelines import LargeRequest, measure_if_large, pack, pack_transaction
+from multipaxos.machines.pipelines import (
+    LargeRequest,
+    measure_if_large,
+    pack_pipeline,
+    pack_transaction,
+)
 from multipaxos.runtime.codec import chunked_json, decode_envelope
 from multipaxos.runtime.codec.chunked_json import MalformedDatagramError, SlowEncodingError, to_json
 from multipaxos.runtime.codec.envelopes import Encoder
@@ -30,7 +35,9 @@ from multipaxos.thresholds import LARGE_ARGUMENT_COUNT
 
 MACHINE = PipelinedMachine(Dictionary())
 ARGUMENTS = st.lists(st.text('",\\]\0a😀', max_size=4), min_size=1, max_size=30).map(tuple)
-LARGE_PIPELINE = pack([("SET", f"k{index}", '",😀\0' * 100_000) for index in range(9)], reads=False)
+LARGE_PIPELINE = pack_pipeline(
+    [("SET", f"k{index}", '",😀\0' * 100_000) for index in range(9)], reads=False
+)
 
 
 @pytest.fixture
@@ -152,7 +159,7 @@ def test_a_large_request_has_the_same_wire_format_as_an_ordinary_one(kind: type)
             Accept: Accept(proposal_id=ProposalID(2, "A"), value=link),
             Decided: Decided(links=(DecidedLink(5, link),)),
         }
-        return from_a(messages[kind])
+        return envelope_from_a(messages[kind])
 
     large = envelope_of(measure_if_large(LARGE_PIPELINE, MACHINE))
 

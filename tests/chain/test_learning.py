@@ -9,15 +9,15 @@ write; sessions below link ``forgotten_before`` may have been evicted.
 import pytest
 from tests.chain.support import (
     CHAIN_ID,
-    LEGACY_LINK_0,
-    MASTER_B,
+    LINK_0_WITHOUT_SETTINGS,
+    LINK_ELECTING_B,
     ManualReplica,
     events,
-    link_of,
-    read,
-    request,
+    link_with_updates,
+    make_request_id,
+    read_update,
     stored_state,
-    write,
+    write_update,
 )
 
 from composable_paxos import Accepted, AcceptorState, Prepare, ProposalID
@@ -35,7 +35,7 @@ from multipaxos.chain.links import (
 from multipaxos.chain.settings import Settings
 
 B2 = ProposalID(2, "B")
-VALUE = link_of(write("x"))
+VALUE = link_with_updates(write_update("x"))
 
 
 # ------------------------------------------------------------------------------------- link by link
@@ -73,12 +73,12 @@ def test_one_acceptance_closes_nothing() -> None:
 
 def test_a_client_is_answered_by_whichever_server_it_waits_at() -> None:
     server = ManualReplica()
-    server.submit(request(1, "reader"), ("GET",))
+    server.submit(make_request_id(1, "reader"), ("GET",))
 
-    outbox = server.decide(link_of(write("x"), read()))
+    outbox = server.decide(link_with_updates(write_update("x"), read_update()))
 
     (answer,) = outbox.answers
-    assert answer.request_id == request(1, "reader")
+    assert answer.request_id == make_request_id(1, "reader")
     assert answer.outcome == Chosen(link=1, result="x")
     assert server.replica.queue == {}
 
@@ -87,10 +87,10 @@ def test_link_0_sets_the_chain_id() -> None:
     server = ManualReplica(state=stored_state(founding=None, instance=0))
     assert server.replica.chain_id == ""
 
-    server.decide(LEGACY_LINK_0, acceptors="ABC")
+    server.decide(LINK_0_WITHOUT_SETTINGS, acceptors="ABC")
 
     assert server.replica.chain_id == CHAIN_ID
-    assert server.state.founding == LEGACY_LINK_0
+    assert server.state.founding == LINK_0_WITHOUT_SETTINGS
     assert server.state.instance == 1
 
 
@@ -98,7 +98,7 @@ def test_the_chain_names_its_master() -> None:
     server = ManualReplica()
     assert server.replica.master is None
 
-    server.decide(MASTER_B)
+    server.decide(LINK_ELECTING_B)
 
     assert server.replica.master == "B"
 
@@ -116,7 +116,9 @@ def test_votes_belong_to_one_instance() -> None:
 def test_clients_beyond_sessions_max_are_forgotten() -> None:
     server = ManualReplica(settings=Settings(sessions_max=2))
 
-    server.decide(link_of(*(write("x", client=name) for name in ("one", "two", "three"))))
+    server.decide(
+        link_with_updates(*(write_update("x", client=name) for name in ("one", "two", "three")))
+    )
 
     assert list(server.state.snapshot.sessions) == ["two", "three"]
 
@@ -125,14 +127,14 @@ def test_clients_beyond_sessions_max_are_forgotten() -> None:
 
 
 def install_snapshot(server: ManualReplica, instance: int, snapshot: Snapshot) -> Outbox:
-    server.replica.install(instance, LEGACY_LINK_0, snapshot)
+    server.replica.install(instance, LINK_0_WITHOUT_SETTINGS, snapshot)
     return server.replica.take_outbox()
 
 
 def test_a_catch_up_replaces_the_whole_state() -> None:
     server = ManualReplica(state=stored_state(founding=None, instance=0))
     server.receive(Prepare(proposal_id=B2))
-    snapshot = Snapshot(value="x", master=MASTER_B, forgotten_before=3)
+    snapshot = Snapshot(value="x", master=LINK_ELECTING_B, forgotten_before=3)
 
     outbox = install_snapshot(server, 8, snapshot)
 
@@ -157,10 +159,10 @@ def test_clients_whose_updates_are_in_the_skipped_links_are_answered() -> None:
     outbox = install_snapshot(server, 8, Snapshot(sessions=sessions))
 
     assert [(answer.request_id, type(answer.outcome)) for answer in outbox.answers] == [
-        (request(1, "one"), Chosen),
-        (request(1, "two"), Unknown),
+        (make_request_id(1, "one"), Chosen),
+        (make_request_id(1, "two"), Unknown),
     ]
-    assert list(server.replica.queue) == [request(1, "three")]
+    assert list(server.replica.queue) == [make_request_id(1, "three")]
 
 
 def test_updates_missing_from_the_skipped_links_are_proposed_next() -> None:
@@ -169,20 +171,20 @@ def test_updates_missing_from_the_skipped_links_are_proposed_next() -> None:
 
     install_snapshot(server, 8, Snapshot())
 
-    assert server.replica.paxos.wish == link_of(write("x"))
+    assert server.replica.paxos.wish == link_with_updates(write_update("x"))
 
 
 def test_reads_stay_queued_through_a_catch_up() -> None:
     """Sessions hold no results of reads, even if a write had the same sequence number."""
     server = ManualReplica()
-    server.submit(request(1, "one"), ("GET",))
+    server.submit(make_request_id(1, "one"), ("GET",))
 
     outbox = install_snapshot(
         server, 8, Snapshot(sessions={"one": Session(sequence=1, link=4, result=True)})
     )
 
     assert outbox.answers == ()
-    assert list(server.replica.queue) == [request(1, "one")]
+    assert list(server.replica.queue) == [make_request_id(1, "one")]
 
 
 @pytest.mark.parametrize("instance", [0, 1])
@@ -191,7 +193,7 @@ def test_a_chain_never_goes_back(instance: int) -> None:
 
     violated_invariant = "AppliedOnce"
     with pytest.raises(AssertionError, match=violated_invariant):
-        server.replica.install(instance, LEGACY_LINK_0, Snapshot())
+        server.replica.install(instance, LINK_0_WITHOUT_SETTINGS, Snapshot())
 
 
 def test_only_link_0_sets_the_chain_id() -> None:
@@ -199,5 +201,5 @@ def test_only_link_0_sets_the_chain_id() -> None:
 
     server.decide(Nothing())
 
-    assert server.state.founding == LEGACY_LINK_0
+    assert server.state.founding == LINK_0_WITHOUT_SETTINGS
     assert isinstance(server.state.founding, Founding)

@@ -27,8 +27,8 @@ from multipaxos.machines.pipelines import (
     MALFORMED,
     commands_of,
     expect,
-    pack,
-    pack_conditional,
+    pack_conditional_transaction,
+    pack_pipeline,
     pack_script_effects,
     pack_transaction,
     unpack,
@@ -55,7 +55,7 @@ DICTIONARY = PipelinedMachine(Dictionary())
 
 
 def pipeline(*commands: Command, reads: bool = False) -> Command:
-    return pack(commands, reads=reads)
+    return pack_pipeline(commands, reads=reads)
 
 
 @pytest.mark.parametrize(
@@ -68,11 +68,11 @@ def pipeline(*commands: Command, reads: bool = False) -> Command:
     ],
 )
 def test_unpack_reverses_pack(commands: Sequence[Command]) -> None:
-    packed = pack(commands, reads=False)
+    packed = pack_pipeline(commands, reads=False)
 
     assert unpack(packed) == commands_of(packed) == tuple(commands)
     # unpack() caches its last result, which it must not return for another pipeline.
-    assert unpack(pack(commands[:1], reads=True)) == tuple(commands[:1])
+    assert unpack(pack_pipeline(commands[:1], reads=True)) == tuple(commands[:1])
 
 
 @pytest.mark.parametrize(
@@ -221,7 +221,7 @@ def test_results_of_a_pipeline_can_be_read_back_however_deep_they_are() -> None:
 
 def test_keys_of_all_includes_the_keys_inside_pipelines() -> None:
     machine = PipelinedMachine(Dictionary())
-    pipeline = pack([("SET", "a", "1"), ("DEL", "b", "c")], reads=False)
+    pipeline = pack_pipeline([("SET", "a", "1"), ("DEL", "b", "c")], reads=False)
 
     commands = [pipeline, ("INCR", "d"), ("MSET", "a", "2", "e", "3")]
 
@@ -276,7 +276,7 @@ def test_a_condition_holds_until_its_read_has_another_result(read: str, change: 
     state = Map({"a": "x" * 10_000})
     arguments = tuple(read.split())
     condition = expect(arguments, machine.apply(state, arguments)[1])
-    transaction = pack_conditional([condition], [("INCR", "n")])
+    transaction = pack_conditional_transaction([condition], [("INCR", "n")])
     changed, _ = machine.apply(state, tuple(change.split()))
 
     assert apply_safely(machine, state, transaction)[1] == (1,)
@@ -300,7 +300,7 @@ def test_an_oversized_value_is_not_fingerprinted() -> None:
 @pytest.mark.parametrize("read, version", [("GET a", 2), ("", 3), ("DEL a", 3), ("GET", 3)])
 def test_a_condition_needs_a_valid_read_and_version_3(read: str, version: int) -> None:
     """Servers of the second release do not know such conditions."""
-    transaction = pack_conditional([expect(tuple(read.split()), None)], [("INCR", "n")])
+    transaction = pack_conditional_transaction([expect(tuple(read.split()), None)], [("INCR", "n")])
 
     assert PipelinedMachine(Dictionary()).of_version(version).refusal(transaction) is not None
 
@@ -330,8 +330,10 @@ def test_the_first_release_does_not_limit_append() -> None:
     others: list[Command] = [("SET", "k", "v"), ("GET", "k")]
 
     assert without_append_limits(limited_append) == ("APPEND", "k", "v")
-    packed = pack([*others, limited_append], reads=False)
-    assert without_append_limits(packed) == pack([*others, limited_append[:3]], reads=False)
+    packed = pack_pipeline([*others, limited_append], reads=False)
+    assert without_append_limits(packed) == pack_pipeline(
+        [*others, limited_append[:3]], reads=False
+    )
     assert append_size_limits(packed) == {"100"}
     assert append_size_limits(without_append_limits(packed)) == set()
 
@@ -339,13 +341,13 @@ def test_the_first_release_does_not_limit_append() -> None:
 @pytest.mark.parametrize(
     "command",
     [
-        pack_conditional([], [("SET", "a", "2"), ("HSET", "h", "field")]),
-        pack_conditional([], [("SET", "a", "2"), ("NOSUCH",)]),
-        pack_conditional([], [("SET", "a", "2"), ("LPOP", "a")]),
+        pack_conditional_transaction([], [("SET", "a", "2"), ("HSET", "h", "field")]),
+        pack_conditional_transaction([], [("SET", "a", "2"), ("NOSUCH",)]),
+        pack_conditional_transaction([], [("SET", "a", "2"), ("LPOP", "a")]),
         # WATCHED, like AT below, is a transaction's condition, not a command.
-        pack_conditional([], [("SET", "a", "2"), ("WATCHED", "a")]),
-        pack_conditional([], []),
-        pack_conditional([("AT", "never")], [("SET", "a", "2")]),
+        pack_conditional_transaction([], [("SET", "a", "2"), ("WATCHED", "a")]),
+        pack_conditional_transaction([], []),
+        pack_conditional_transaction([("AT", "never")], [("SET", "a", "2")]),
         pipeline(("SET", "a", "2"), ("NOSUCH",)),
         ("TRANSACTION", "3", "SET", "a", "2", "9", "GET"),
         ("PIPELINE", "x"),

@@ -11,15 +11,15 @@ and ``votes_from`` is the first link on which it may vote. Client sessions below
 
 import pytest
 from tests.chain.support import (
-    LEGACY_LINK_0,
+    LINK_0_WITHOUT_SETTINGS,
     ManualReplica,
     events,
-    link_of,
-    read,
-    request,
-    sent,
+    link_with_updates,
+    make_request_id,
+    read_update,
+    sent_messages,
     stored_state,
-    write,
+    write_update,
 )
 
 from composable_paxos import (
@@ -74,8 +74,8 @@ def test_an_update_waits_for_its_link() -> None:
     outbox = server.write("x")
 
     assert outbox == Outbox()
-    assert server.replica.queue == {request(): write("x", since=1)}
-    assert server.replica.paxos.wish == link_of(write("x"))
+    assert server.replica.queue == {make_request_id(): write_update("x", since=1)}
+    assert server.replica.paxos.wish == link_with_updates(write_update("x"))
 
 
 def test_a_withdrawn_update_is_not_proposed() -> None:
@@ -85,10 +85,10 @@ def test_a_withdrawn_update_is_not_proposed() -> None:
     server.write("y", client="two")
 
     for client in ("one", "two", "three"):
-        server.replica.withdraw_update(request(client=client))
+        server.replica.withdraw_update(make_request_id(client=client))
 
-    assert list(server.replica.queue) == [request(client="one")]
-    assert outcomes(server.decide(link_of(write("x", client="one")))) == []
+    assert list(server.replica.queue) == [make_request_id(client="one")]
+    assert outcomes(server.decide(link_with_updates(write_update("x", client="one")))) == []
     assert server.replica.paxos.wish is None
 
 
@@ -98,7 +98,7 @@ def test_an_update_records_the_link_at_its_arrival() -> None:
 
     server.write("x")
 
-    assert server.replica.queue[request()].since == 7
+    assert server.replica.queue[make_request_id()].since == 7
 
 
 def test_a_request_that_is_in_the_chain_is_answered_at_once() -> None:
@@ -122,7 +122,7 @@ def test_a_superseded_request_has_an_unknown_outcome() -> None:
 def test_a_request_too_old_to_check_is_not_proposed() -> None:
     server = ManualReplica(state=stored_state(instance=9, snapshot=Snapshot(forgotten_before=8)))
 
-    server.replica.propose_update(request(), ("SET", "x"), since=7)
+    server.replica.propose_update(make_request_id(), ("SET", "x"), since=7)
 
     assert outcomes(server.replica.take_outbox()) == [NOT_PROPOSED]
     assert server.replica.queue == {}
@@ -134,7 +134,7 @@ def test_a_queued_request_that_is_forgotten_has_an_unknown_outcome() -> None:
     server.write("x")
 
     # Catch up to link 9 from a snapshot.
-    server.replica.install(9, LEGACY_LINK_0, Snapshot(forgotten_before=8))
+    server.replica.install(9, LINK_0_WITHOUT_SETTINGS, Snapshot(forgotten_before=8))
 
     assert outcomes(server.replica.take_outbox()) == [FORGOTTEN]
 
@@ -142,10 +142,10 @@ def test_a_queued_request_that_is_forgotten_has_an_unknown_outcome() -> None:
 def test_a_repeated_read_is_not_answered_from_its_session() -> None:
     server = ManualReplica(state=stored_state(instance=5, snapshot=WITH_REQUEST_IN_LINK_4))
 
-    outbox = server.submit(request(3), ("GET",))
+    outbox = server.submit(make_request_id(3), ("GET",))
 
     assert outcomes(outbox) == []
-    assert request(3) in server.replica.queue
+    assert make_request_id(3) in server.replica.queue
 
 
 def test_the_oldest_update_comes_first() -> None:
@@ -153,20 +153,20 @@ def test_the_oldest_update_comes_first() -> None:
     server.write("x", client="one")
     server.write("y", client="two")
 
-    server.decide(link_of(write("x", client="one")))
+    server.decide(link_with_updates(write_update("x", client="one")))
 
-    assert server.replica.paxos.wish == link_of(write("y", client="two"))
+    assert server.replica.paxos.wish == link_with_updates(write_update("y", client="two"))
 
 
 def test_an_update_that_lost_its_link_goes_into_the_next() -> None:
     server = ManualReplica()
     server.write("mine", client="one")
 
-    outbox = server.decide(link_of(write("another", client="two")))
+    outbox = server.decide(link_with_updates(write_update("another", client="two")))
 
     assert outcomes(outbox) == []
     assert server.state.instance == 2
-    assert server.replica.paxos.wish == link_of(write("mine", client="one"))
+    assert server.replica.paxos.wish == link_with_updates(write_update("mine", client="one"))
 
 
 def test_a_server_with_a_full_queue_says_that_it_is_busy() -> None:
@@ -177,7 +177,7 @@ def test_a_server_with_a_full_queue_says_that_it_is_busy() -> None:
     outbox = server.write("3", client="three")
 
     assert outcomes(outbox) == [Refused(reason="busy: 2 updates are already waiting")]
-    assert request(client="three") not in server.replica.queue
+    assert make_request_id(client="three") not in server.replica.queue
 
 
 def test_a_retry_of_a_queued_update_fits_a_full_queue() -> None:
@@ -193,18 +193,18 @@ def test_a_retry_of_a_queued_update_fits_a_full_queue() -> None:
 def test_each_link_makes_room_in_the_queue() -> None:
     server = ManualReplica(settings=Settings(queue_max=1))
     server.write("1", client="one")
-    server.decide(link_of(write("1", client="one")))
+    server.decide(link_with_updates(write_update("1", client="one")))
 
     server.write("2", client="two")
 
-    assert list(server.replica.queue) == [request(client="two")]
+    assert list(server.replica.queue) == [make_request_id(client="two")]
 
 
 def test_a_forwarded_update_is_queued_like_a_local_one() -> None:
     server = ManualReplica()
 
-    server.receive(Forward(updates=(write("x"),)))
-    outbox = server.decide(link_of(write("x")))
+    server.receive(Forward(updates=(write_update("x"),)))
+    outbox = server.decide(link_with_updates(write_update("x")))
 
     assert outbox.answers == ()
     assert server.state.snapshot.value == "x"
@@ -213,16 +213,16 @@ def test_a_forwarded_update_is_queued_like_a_local_one() -> None:
 
 def test_the_answer_to_a_forwarded_read_reaches_the_client() -> None:
     server = ManualReplica()
-    server.submit(read().request_id, ("GET",))
+    server.submit(read_update().request_id, ("GET",))
 
-    outbox = server.receive(Answered(request_id=read().request_id, link=4, result="x"))
+    outbox = server.receive(Answered(request_id=read_update().request_id, link=4, result="x"))
 
     assert outcomes(outbox) == [Chosen(link=4, result="x")]
     assert server.replica.queue == {}
 
 
 def test_an_answer_that_nobody_waits_for_is_ignored() -> None:
-    outbox = ManualReplica().receive(Answered(request_id=request(), link=4, result="x"))
+    outbox = ManualReplica().receive(Answered(request_id=make_request_id(), link=4, result="x"))
 
     assert outbox == Outbox()
 
@@ -231,7 +231,7 @@ def test_an_answer_that_nobody_waits_for_is_ignored() -> None:
 
 
 LOCAL_READ = LocalRead(
-    update=read(),
+    update=read_update(),
     origin="A",
     outcome=Chosen(link=4, result="x"),
     lease=Timer.LEASE_LEFT,  # One of the master's two lease timers, "left" and "right".
@@ -240,7 +240,7 @@ LOCAL_READ = LocalRead(
 
 def test_a_read_under_a_lease_is_answered_when_it_is_released() -> None:
     server = ManualReplica()
-    server.submit(read().request_id, ("GET",))
+    server.submit(read_update().request_id, ("GET",))
 
     outbox = server.release_read(LOCAL_READ)
 
@@ -249,7 +249,7 @@ def test_a_read_under_a_lease_is_answered_when_it_is_released() -> None:
 
 def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
     local_read = LocalRead(
-        update=read(),
+        update=read_update(),
         origin="C",
         outcome=Chosen(link=4, result="x"),
         lease=Timer.LEASE_LEFT,
@@ -257,12 +257,14 @@ def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
 
     outbox = ManualReplica().release_read(local_read)
 
-    assert sent(outbox) == [("C", Answered(request_id=read().request_id, link=4, result="x"))]
+    assert sent_messages(outbox) == [
+        ("C", Answered(request_id=read_update().request_id, link=4, result="x"))
+    ]
 
 
 def test_only_a_chosen_outcome_is_sent_back() -> None:
     local_read = LocalRead(
-        update=read(),
+        update=read_update(),
         origin="C",
         outcome=Refused(reason="no"),
         lease=Timer.LEASE_LEFT,
@@ -277,7 +279,7 @@ def test_a_read_whose_lease_ended_is_queued_again() -> None:
     outbox = server.retry_read(LOCAL_READ)
 
     assert outbox.answers == ()
-    assert server.replica.queue == {read().request_id: read()}
+    assert server.replica.queue == {read_update().request_id: read_update()}
 
 
 # ---------------------------------------------------------------------------------------- proposing
@@ -290,11 +292,13 @@ def test_a_round_goes_from_promises_to_a_link() -> None:
     server.replica.start_round()
     prepared = server.replica.take_outbox()
     after_promise = server.receive(promise("B"))
-    resolved = server.receive(Accepted(acceptor="B", proposal_id=A2, value=link_of(write("x"))))
+    resolved = server.receive(
+        Accepted(acceptor="B", proposal_id=A2, value=link_with_updates(write_update("x")))
+    )
 
-    assert sent(prepared) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
-    assert sent(after_promise, Accept) == [
-        (uid, Accept(proposal_id=A2, value=link_of(write("x")))) for uid in "BC"
+    assert sent_messages(prepared) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
+    assert sent_messages(after_promise, Accept) == [
+        (uid, Accept(proposal_id=A2, value=link_with_updates(write_update("x")))) for uid in "BC"
     ]
     assert outcomes(resolved) == [Chosen(link=1, result=True)]
 
@@ -314,7 +318,7 @@ def test_ordinary_proposal_numbers_begin_at_2() -> None:
 
     server.replica.start_round()
 
-    assert sent(server.replica.take_outbox())[0] == ("B", Prepare(proposal_id=A2))
+    assert sent_messages(server.replica.take_outbox())[0] == ("B", Prepare(proposal_id=A2))
 
 
 def test_a_round_that_is_refused_by_too_many_goes_on_with_the_next_number() -> None:
@@ -329,7 +333,7 @@ def test_a_round_that_is_refused_by_too_many_goes_on_with_the_next_number() -> N
     second = server.receive(nacks[1], sender="C")
 
     assert first == Outbox()
-    assert sent(second)[0] == ("B", Prepare(proposal_id=ProposalID(6, "A")))
+    assert sent_messages(second)[0] == ("B", Prepare(proposal_id=ProposalID(6, "A")))
     (event,) = events(second, EventKind.ROUND_LOST)
     assert event.text == "too many refuse 2.A"
     assert event.details["proposal_id"] == A2
@@ -344,12 +348,12 @@ def test_nothing_is_proposed_without_state() -> None:
 
     assert not server.replica.may_propose()
     assert server.replica.paxos.wish is None
-    assert list(server.replica.queue) == [request()]
+    assert list(server.replica.queue) == [make_request_id()]
 
 
 def test_queued_updates_are_proposed_once_the_server_has_joined() -> None:
     server = ManualReplica()
-    server.replica.take_update(write("x"), origin="A")
+    server.replica.take_update(write_update("x"), origin="A")
 
     server.replica.joined()
 
@@ -358,11 +362,11 @@ def test_queued_updates_are_proposed_once_the_server_has_joined() -> None:
 
 def test_queued_updates_are_proposed_when_another_servers_lease_ends() -> None:
     server = ManualReplica()
-    server.replica.queue[request()] = write("x")
+    server.replica.queue[make_request_id()] = write_update("x")
 
     server.replica.foreign_lease_ended()
 
-    assert server.replica.paxos.wish == link_of(write("x"))
+    assert server.replica.paxos.wish == link_with_updates(write_update("x"))
 
 
 def test_nothing_is_proposed_where_votes_may_have_been_forgotten() -> None:
@@ -376,7 +380,7 @@ def test_nothing_is_proposed_where_votes_may_have_been_forgotten() -> None:
     server.decide(noop_link)
 
     assert server.replica.may_propose()
-    assert server.replica.paxos.wish == link_of(write("x", client="one"))
+    assert server.replica.paxos.wish == link_with_updates(write_update("x", client="one"))
 
 
 def test_the_proposed_value_stays_for_the_whole_instance() -> None:
@@ -385,16 +389,16 @@ def test_the_proposed_value_stays_for_the_whole_instance() -> None:
     server.write("x", client="one")
     server.write("y", client="two")
 
-    assert server.replica.paxos.wish == link_of(write("x", client="one"))
+    assert server.replica.paxos.wish == link_with_updates(write_update("x", client="one"))
 
 
 def test_a_command_is_proposed_as_the_client_gave_it() -> None:
     server = ManualReplica()
 
-    server.submit(request(9), ("SET", "abc"))
+    server.submit(make_request_id(9), ("SET", "abc"))
 
     (update,) = server.replica.paxos.wish.updates
-    assert (update.request_id, update.command) == (request(9), ("SET", "abc"))
+    assert (update.request_id, update.command) == (make_request_id(9), ("SET", "abc"))
 
 
 @pytest.mark.parametrize("timer", list(Timer))

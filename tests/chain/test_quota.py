@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from immutables import Map
-from tests.chain.support import CLUSTER_CONFIG, applied_commands, link_of, request
+from tests.chain.support import CLUSTER_CONFIG, applied_commands, link_with_updates, make_request_id
 from typing_extensions import override
 
 from multipaxos.chain.ledger import LinkEffect, apply_link
@@ -29,7 +29,7 @@ from multipaxos.machines.keyspace.quota import (
     measure_state,
     size_of,
 )
-from multipaxos.machines.pipelines import pack, pack_conditional
+from multipaxos.machines.pipelines import pack_conditional_transaction, pack_pipeline
 from multipaxos.machines.state_machine import (
     Command,
     CommandForm,
@@ -50,7 +50,7 @@ def apply(state: State, command: Command, quota_mib: int = 1) -> tuple[LinkEffec
     """Return the effect of a link with *command*, and the command's result."""
     rules = Rules(sessions_max=9, machine_version=3, quota_mib=quota_mib)
     before = Snapshot(value=state, charter=replace(CLUSTER_CONFIG, rules=rules))
-    link = link_of(Update(request_id=request(), command=command, since=1))
+    link = link_with_updates(Update(request_id=make_request_id(), command=command, since=1))
     effect = apply_link(before, 1, link, machine=MACHINE, sessions_max=9)
     ((_, outcome),) = effect.outcomes
     assert isinstance(outcome, Chosen)
@@ -102,7 +102,7 @@ def test_the_commands_of_a_pipeline_are_refused_one_by_one() -> None:
     """The commands may come from different clients."""
     commands: list[Command] = [("SET", "n", "1" * 9), ("DEL", "k"), ("SET", "m", "1"), ("GET", "n")]
 
-    effect, results = apply(FULL_STATE, pack(commands, reads=False))
+    effect, results = apply(FULL_STATE, pack_pipeline(commands, reads=False))
 
     assert isinstance(results, tuple)
     assert is_over_quota(results[0])
@@ -113,11 +113,13 @@ def test_the_commands_of_a_pipeline_are_refused_one_by_one() -> None:
 def test_a_transaction_is_refused_as_a_whole() -> None:
     move_commands: list[Command] = [("SET", "n", "12"), ("DEL", "k")]
 
-    effect, result = apply(FULL_STATE, pack_conditional([], [*move_commands, ("SET", "m", "1")]))
+    effect, result = apply(
+        FULL_STATE, pack_conditional_transaction([], [*move_commands, ("SET", "m", "1")])
+    )
 
     assert is_over_quota(result)
     assert effect.snapshot.value is FULL_STATE
-    assert apply(FULL_STATE, pack_conditional([], move_commands))[1] == (True, 1)
+    assert apply(FULL_STATE, pack_conditional_transaction([], move_commands))[1] == (True, 1)
 
 
 @pytest.mark.parametrize("template", [("SETRANGE", "2000000", "x"), ("INCRBYFLOAT", "1e4900")])
@@ -125,7 +127,7 @@ def test_a_transaction_far_beyond_the_quota_is_not_attempted(template: Command) 
     """These transactions would need 40 GB and 100 MB."""
     commands = [(template[0], str(number), *template[1:]) for number in range(20_000)]
 
-    assert is_over_quota(apply(Map(), pack_conditional([], commands))[1])
+    assert is_over_quota(apply(Map(), pack_conditional_transaction([], commands))[1])
 
 
 @pytest.mark.parametrize(
@@ -133,7 +135,9 @@ def test_a_transaction_far_beyond_the_quota_is_not_attempted(template: Command) 
 )
 def test_a_transactions_short_results_are_remembered(quota_mib: int, remembered: Result) -> None:
     """A chain without a quota must behave like the second release, which keeps no such results."""
-    effect, _ = apply(FULL_STATE, pack_conditional([], [("INCR", "k"), ("GET", "big")]), quota_mib)
+    effect, _ = apply(
+        FULL_STATE, pack_conditional_transaction([], [("INCR", "k"), ("GET", "big")]), quota_mib
+    )
 
     assert effect.snapshot.sessions["client"].result == remembered
 
@@ -159,7 +163,9 @@ def test_the_size_depends_only_on_the_state(kind: str, pipelines: list[list[Comm
     measured = measure_state(machine.initial())
 
     for pipeline in pipelines:
-        measured = apply_within_quota(1, machine, measured, pack(pipeline, reads=False), time=0)[0]
+        measured = apply_within_quota(
+            1, machine, measured, pack_pipeline(pipeline, reads=False), time=0
+        )[0]
         assert measured == measure_state(measured.state)
 
 
@@ -176,7 +182,11 @@ def test_writes_within_the_quota_do_what_the_machine_does(
     machine = find_machine(kind)
     state = Map(entries)
 
-    for command in (commands[0], pack(commands[:2], reads=False), pack(commands, reads=False)):
+    for command in (
+        commands[0],
+        pack_pipeline(commands[:2], reads=False),
+        pack_pipeline(commands, reads=False),
+    ):
         after, result, _, _ = apply_within_quota(1, machine, measure_state(state), command, time=0)
         assert (after.state, result) == apply_safely(machine, state, command)
 

@@ -5,7 +5,7 @@ Workers must write before they can delete, so they may use the reserve, while pr
 Version 7 of the state machine classifies requests itself. In later versions, the receiving server
 does so in a dry run, and injects the allowed bytes into the request as an argument.
 
-``pack`` builds a pipeline, ``pack_conditional`` builds a transaction, and a snapshot's ``tally``
+``pack`` builds a pipeline, ``pack_conditional_transaction`` builds a transaction, and a snapshot's ``tally``
 returns the state with its size.
 """
 
@@ -27,7 +27,7 @@ from multipaxos.machines.keyspace.injected_arguments import (
     split_injected,
 )
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, is_over_quota, measure_state
-from multipaxos.machines.pipelines import pack, pack_conditional
+from multipaxos.machines.pipelines import pack_conditional_transaction, pack_pipeline
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.texts import value_from_bytes
 from multipaxos.runtime.node.cost_estimates import prepare_dry_run
@@ -71,7 +71,9 @@ class Store:
     def try_write(self, line: str) -> bool:
         """Apply *line*, as a transaction if it has several commands; return whether it fit."""
         first, *more = commands = parse_commands(line)
-        return not is_over_quota(self.apply(pack_conditional([], commands) if more else first))
+        return not is_over_quota(
+            self.apply(pack_conditional_transaction([], commands) if more else first)
+        )
 
     def fill(self, size: int) -> None:
         """Pad the state to exactly *size* bytes."""
@@ -227,11 +229,11 @@ def test_a_job_queue_may_use_the_reserve_for_existing_tasks_but_not_for_new_ones
         tuple(message if argument == "M" else argument for argument in command)
         for command in parse_commands(line)
     ]
-    request = bind_to_database(MACHINE, pack_conditional([], commands), database)
+    request = bind_to_database(MACHINE, pack_conditional_transaction([], commands), database)
 
     def fits(size: int, version: int = 7) -> bool:
         store = Store(version)
-        setup = pack_conditional([], parse_commands(SETUP_COMMANDS))
+        setup = pack_conditional_transaction([], parse_commands(SETUP_COMMANDS))
         store.apply(bind_to_database(MACHINE, setup, database))
         store.measured.bytes = size
         return not is_over_quota(store.apply(request, quota_mib))
@@ -289,7 +291,7 @@ def test_a_push_gains_nothing_from_a_pop_in_the_same_pipeline(version: int) -> N
     store = store_with_tasks(MIB, version)
     commands = parse_commands("LPOP queue; LPUSH queue X; SETEX result 9 X")
 
-    results = store.apply(pack(commands, reads=False))
+    results = store.apply(pack_pipeline(commands, reads=False))
 
     assert isinstance(results, tuple)
     assert [*map(is_over_quota, results)] == [False, True, False]

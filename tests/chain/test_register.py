@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from immutables import Map
 from tests.chain.support import (
     INITIAL_MEMBERS,
-    LEGACY_LINK_0,
+    LINK_0_WITHOUT_SETTINGS,
     ManualReplica,
-    link_of,
-    request,
+    link_with_updates,
+    make_request_id,
     stored_state,
 )
 
@@ -124,7 +124,7 @@ def test_watchers_see_changes_with_and_without_a_key() -> None:
 def _updates(*commands: Command) -> list[Update]:
     """Return a client request for each command, first sent while link 1 was in progress."""
     return [
-        Update(request_id=request(1, f"client-{number}"), command=command, since=1)
+        Update(request_id=make_request_id(1, f"client-{number}"), command=command, since=1)
         for number, command in enumerate(commands)
     ]
 
@@ -138,16 +138,16 @@ def test_an_old_chain_upgrades_its_machine_with_its_first_configuration(
 ) -> None:
     """Until then, some servers may still run a release that lacks the new commands."""
     server = ManualReplica(
-        state=stored_state(founding=LEGACY_LINK_0, snapshot=Snapshot(value=before)),
+        state=stored_state(founding=LINK_0_WITHOUT_SETTINGS, snapshot=Snapshot(value=before)),
         machine=PipelinedMachine(machine),
     )
     begin = first_charter_command(INITIAL_MEMBERS, server.replica.first_rules())
     early, change, late = _updates(keyed, begin, keyed)
 
-    server.decide(link_of(early))
+    server.decide(link_with_updates(early))
     between = server.replica.snapshot.value
-    server.decide(link_of(change))
-    server.decide(link_of(late))
+    server.decide(link_with_updates(change))
+    server.decide(link_with_updates(late))
 
     assert between == before
     assert MACHINE.apply(server.replica.snapshot.value, ("GET", "a"))[1] == "1"

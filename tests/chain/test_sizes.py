@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from immutables import Map
-from tests.chain.support import CLUSTER_CONFIG, link_of, request
+from tests.chain.support import CLUSTER_CONFIG, link_with_updates, make_request_id
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import Chosen, Snapshot, Update
@@ -20,7 +20,7 @@ from multipaxos.client import UnknownOutcomeError
 from multipaxos.client.calls import result_or_raise
 from multipaxos.machines import find_machine
 from multipaxos.machines.json_values import result_to_json
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts.sizes import REPLY_TOO_LONG, RESULT_TOO_LARGE, fits_message
 
@@ -62,11 +62,13 @@ def test_mget_is_refused_if_its_reply_would_be_too_long() -> None:
 def test_a_long_transaction_drops_its_results_but_applies_its_writes() -> None:
     reads: list[Command] = [("GET", "k")] * 200
 
-    state, result = MACHINE.apply(STATE, pack([*reads, ("INCR", "n")], reads=False))
+    state, result = MACHINE.apply(STATE, pack_pipeline([*reads, ("INCR", "n")], reads=False))
 
     assert (state["n"], result) == ("1", RESULT_TOO_LARGE)
-    assert MACHINE.apply(STATE, pack(reads, reads=True))[1] == REPLY_TOO_LONG
-    assert MACHINE.apply(STATE, pack([("INCR", "n")] * 200, reads=False))[1] == (*range(1, 201),)
+    assert MACHINE.apply(STATE, pack_pipeline(reads, reads=True))[1] == REPLY_TOO_LONG
+    assert MACHINE.apply(STATE, pack_pipeline([("INCR", "n")] * 200, reads=False))[1] == (
+        *range(1, 201),
+    )
 
 
 @pytest.mark.parametrize(
@@ -83,10 +85,14 @@ def test_sessions_remember_what_they_did_before_results_had_a_limit(
     commands: Sequence[Command], remembered: Result
 ) -> None:
     """Old links must replay to the same state."""
-    update = Update(request_id=request(), command=pack(commands, reads=False), since=1)
+    update = Update(
+        request_id=make_request_id(), command=pack_pipeline(commands, reads=False), since=1
+    )
     before = Snapshot(value=STATE, charter=CLUSTER_CONFIG)
 
-    after = apply_link(before, 1, link_of(update), machine=MACHINE, sessions_max=9).snapshot
+    after = apply_link(
+        before, 1, link_with_updates(update), machine=MACHINE, sessions_max=9
+    ).snapshot
 
     assert after.sessions["client"].result == remembered
 

@@ -22,7 +22,7 @@ from multipaxos.machines.json_values import (
     is_same,
     result_from_json,
     result_to_json,
-    thaw,
+    to_json_value,
 )
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import (
@@ -177,7 +177,7 @@ def test_a_state_round_trips_through_json() -> None:
     frozen = freeze(json_value)
 
     assert frozen == Map({"a": (1, Map({"b": None})), "c": "x"})
-    assert thaw(frozen) == json_value
+    assert to_json_value(frozen) == json_value
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
-from multipaxos.machines.pipelines import mark_stepwise, pack_conditional
+from multipaxos.machines.pipelines import mark_stepwise, pack_conditional_transaction
 from multipaxos.machines.state_machine import changes_of
 from multipaxos.machines.version_gates import SinceVersion
 
@@ -11,10 +11,10 @@ def test_only_a_marked_transaction_of_a_new_enough_machine_shows_its_steps() -> 
     """In an older version, all releases must number the changes in the same way."""
     writes = [("SET", "k", "1"), ("SET", "k", "2")]
     # pack_conditional builds a transaction from its preconditions and its commands.
-    marked = pack_conditional((), mark_stepwise(writes))
-    plain = pack_conditional((), writes)
+    marked = pack_conditional_transaction((), mark_stepwise(writes))
+    plain = pack_conditional_transaction((), writes)
     unmet_precondition = ("WATCHED", "k", "0")
-    failed = pack_conditional([unmet_precondition], mark_stepwise(writes))
+    failed = pack_conditional_transaction([unmet_precondition], mark_stepwise(writes))
     key_value_machine = Dictionary()
     new = PipelinedMachine(key_value_machine)  # Adds pipelines and transactions.
     old = new.of_version(SinceVersion.STEPWISE_CHANGES - 1)

@@ -11,10 +11,10 @@ from typing import ClassVar
 import pytest
 from tests.chain.support import (
     CLUSTER_CONFIG,
-    LEGACY_LINK_0,
+    LINK_0_WITHOUT_SETTINGS,
     ManualReplica,
-    link_of,
-    request,
+    link_with_updates,
+    make_request_id,
     stored_state,
 )
 from typing_extensions import override
@@ -71,7 +71,7 @@ class OnlyTheNewest(CounterByTen):
 
 def update(number: int, *command: str) -> Update:
     # `since` is the earliest link that may contain the request.
-    return Update(request_id=request(number), command=command, since=1)
+    return Update(request_id=make_request_id(number), command=command, since=1)
 
 
 def server_with(machine: StateMachine) -> ManualReplica:
@@ -88,11 +88,11 @@ SWITCH_TO_VERSION_2 = update(1, "MULTIPAXOS", "RULES", "SET", "0", "machine_vers
 def test_all_servers_switch_versions_at_the_same_link() -> None:
     server = server_with(CounterByTen())
 
-    server.decide(link_of(update(1, "ADD")))
+    server.decide(link_with_updates(update(1, "ADD")))
     before = server.replica.snapshot.value
-    server.decide(link_of(update(2, "ADD"), update(3, *SWITCH_TO_VERSION_2.command)))
+    server.decide(link_with_updates(update(2, "ADD"), update(3, *SWITCH_TO_VERSION_2.command)))
     between = server.replica.snapshot.value
-    server.decide(link_of(update(4, "ADD")))
+    server.decide(link_with_updates(update(4, "ADD")))
 
     assert (before, between, server.replica.snapshot.value) == (4, "5", "15")
     assert server.replica.machine.version == 2
@@ -107,7 +107,7 @@ def test_replay_uses_the_version_in_force() -> None:
     server = server_with(Peeking())
     before = server.replica.snapshot
 
-    save = server.decide(link_of(update(1, "PEEK"))).save
+    save = server.decide(link_with_updates(update(1, "PEEK"))).save
 
     assert save is not None
     machine = server.replica.newest_machine
@@ -117,7 +117,7 @@ def test_replay_uses_the_version_in_force() -> None:
 def test_a_program_without_the_new_version_halts_at_the_switch() -> None:
     server = server_with(Counter())
 
-    outbox = server.decide(link_of(SWITCH_TO_VERSION_2))
+    outbox = server.decide(link_with_updates(SWITCH_TO_VERSION_2))
 
     assert outbox.halt == (
         "At link 1, the chain needs version 2 of its counter, and this program has version 1: "
@@ -133,11 +133,11 @@ def test_a_program_without_the_version_in_force_does_not_start() -> None:
 
 def test_a_chain_without_replicated_settings_uses_version_1() -> None:
     server = ManualReplica(
-        state=stored_state(founding=LEGACY_LINK_0, snapshot=Snapshot(value=3)),
+        state=stored_state(founding=LINK_0_WITHOUT_SETTINGS, snapshot=Snapshot(value=3)),
         machine=GuardedMachine(CounterByTen()),
     )
 
-    server.decide(link_of(update(1, "ADD")))
+    server.decide(link_with_updates(update(1, "ADD")))
 
     assert server.replica.snapshot.value == 4
 

@@ -8,14 +8,14 @@ is reserved for the master, which may skip phase 1 with it.
 
 import pytest
 from tests.chain.support import (
-    MASTER_B,
+    LINK_ELECTING_B,
     ManualReplica,
     events,
-    link_of,
+    link_with_updates,
     refusals,
-    sent,
+    sent_messages,
     stored_state,
-    write,
+    write_update,
 )
 
 from composable_paxos import (
@@ -31,7 +31,7 @@ from composable_paxos import (
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Snapshot
 
-VALUE = link_of(write("x"))
+VALUE = link_with_updates(write_update("x"))
 B2 = ProposalID(2, "B")
 C2 = ProposalID(2, "C")
 
@@ -39,7 +39,7 @@ C2 = ProposalID(2, "C")
 def test_a_promise_goes_to_the_proposer() -> None:
     outbox = ManualReplica().receive(Prepare(proposal_id=B2))
 
-    assert sent(outbox) == [
+    assert sent_messages(outbox) == [
         ("B", Promise(acceptor="A", proposal_id=B2, accepted_id=LOWEST, accepted_value=None))
     ]
     (event,) = events(outbox, EventKind.PROMISED)
@@ -51,7 +51,7 @@ def test_an_acceptance_goes_to_all_learners() -> None:
     outbox = ManualReplica().receive(Accept(proposal_id=B2, value=VALUE))
 
     accepted = Accepted(acceptor="A", proposal_id=B2, value=VALUE)
-    assert sent(outbox) == [("B", accepted), ("C", accepted)]
+    assert sent_messages(outbox) == [("B", accepted), ("C", accepted)]
     (event,) = events(outbox, EventKind.ACCEPTED)
     assert event.text == "accepted 2.B"
     assert event.details == {"instance": 1, "proposal_id": B2, "value": VALUE}
@@ -66,7 +66,7 @@ def test_a_proposal_below_the_promise_gets_a_nack(message: Prepare | Accept) -> 
 
     outbox = server.receive(message)
 
-    assert sent(outbox) == [("B", Nack(acceptor="A", proposal_id=B2, promised_id=C2))]
+    assert sent_messages(outbox) == [("B", Nack(acceptor="A", proposal_id=B2, promised_id=C2))]
     assert refusals(outbox) == ["promised 2.C"]
     (event,) = events(outbox, EventKind.REFUSED)
     assert event.details["promised_id"] == C2
@@ -84,7 +84,7 @@ def test_a_server_does_not_vote_where_it_may_have_forgotten_votes(
 
     outbox = server.receive(message)
 
-    assert sent(outbox) == []
+    assert sent_messages(outbox) == []
     assert outbox.save is None
     assert refusals(outbox) == ["no votes below link 2: some may have been forgotten"]
 
@@ -93,7 +93,7 @@ def test_a_server_votes_on_the_first_link_without_forgotten_votes() -> None:
     server = ManualReplica(state=stored_state(votes_from=2, instance=2))
 
     outbox = server.receive(Prepare(proposal_id=B2))
-    assert [type(message) for _, message in sent(outbox)] == [Promise]
+    assert [type(message) for _, message in sent_messages(outbox)] == [Promise]
 
 
 def test_a_server_learns_links_that_it_may_not_vote_on() -> None:
@@ -106,7 +106,7 @@ def test_a_server_learns_links_that_it_may_not_vote_on() -> None:
 
 
 @pytest.mark.parametrize(
-    "snapshot, owner", [(Snapshot(), "nobody"), (Snapshot(master=MASTER_B), "B")]
+    "snapshot, owner", [(Snapshot(), "nobody"), (Snapshot(master=LINK_ELECTING_B), "B")]
 )
 def test_proposal_number_1_is_refused_from_anyone_but_the_master(
     snapshot: Snapshot, owner: str
@@ -115,13 +115,13 @@ def test_proposal_number_1_is_refused_from_anyone_but_the_master(
 
     outbox = server.receive(Accept(proposal_id=ProposalID(1, "C"), value=VALUE), sender="C")
 
-    assert sent(outbox) == []
+    assert sent_messages(outbox) == []
     assert outbox.save is None
     assert refusals(outbox) == [f"number 1 belongs to the master, {owner}"]
 
 
 def test_proposal_number_1_is_accepted_from_the_master() -> None:
-    server = ManualReplica(state=stored_state(snapshot=Snapshot(master=MASTER_B)))
+    server = ManualReplica(state=stored_state(snapshot=Snapshot(master=LINK_ELECTING_B)))
 
     server.receive(Accept(proposal_id=ProposalID(1, "B"), value=VALUE))
 
@@ -131,9 +131,9 @@ def test_proposal_number_1_is_accepted_from_the_master() -> None:
 
 
 def test_the_master_may_use_other_numbers_too() -> None:
-    server = ManualReplica(state=stored_state(snapshot=Snapshot(master=MASTER_B)))
+    server = ManualReplica(state=stored_state(snapshot=Snapshot(master=LINK_ELECTING_B)))
 
     outbox = server.receive(Prepare(proposal_id=B2))
-    assert [type(message) for _, message in sent(outbox)] == [Promise]
+    assert [type(message) for _, message in sent_messages(outbox)] == [Promise]
     outbox = server.receive(Prepare(proposal_id=C2))
-    assert [type(message) for _, message in sent(outbox)] == [Promise]
+    assert [type(message) for _, message in sent_messages(outbox)] == [Promise]

@@ -6,7 +6,7 @@ update's ``since`` is the earliest link that could hold it. If that is too old, 
 FORGOTTEN (unknown). ``mark_held`` marks updates as blocked by a Lua script.
 """
 
-from tests.chain.support import ManualReplica, link_of, request, write
+from tests.chain.support import ManualReplica, link_with_updates, make_request_id, write_update
 
 from multipaxos.chain.effects import Outbox
 from multipaxos.chain.links import FORGOTTEN, Chosen, Code, Outcome
@@ -25,7 +25,9 @@ def decide_other_clients_writes(server: ManualReplica, count: int) -> list[Outco
     answers = []
     for _ in range(count):
         number = server.replica.instance
-        answers += outcomes(server.decide(link_of(write("x", client=f"c{number}", since=number))))
+        answers += outcomes(
+            server.decide(link_with_updates(write_update("x", client=f"c{number}", since=number)))
+        )
     return answers
 
 
@@ -39,7 +41,7 @@ def test_a_queued_update_survives_any_number_of_session_evictions() -> None:
 
     assert decide_other_clients_writes(server, 10) == []
 
-    (outcome,) = outcomes(server.decide(link_of(server.replica.queue[request()])))
+    (outcome,) = outcomes(server.decide(link_with_updates(server.replica.queue[make_request_id()])))
     assert isinstance(outcome, Chosen)
     assert server.replica.snapshot.value == "mine"
 
@@ -49,18 +51,18 @@ def test_an_older_copy_of_a_queued_update_changes_nothing() -> None:
     server = server_with_queued_write()
     decide_other_clients_writes(server, 10)
 
-    server.replica.propose_update(request(), ("SET", "mine"), since=1)
+    server.replica.propose_update(make_request_id(), ("SET", "mine"), since=1)
     assert outcomes(server.replica.take_outbox()) == []
-    assert outcomes(server.decide(link_of(write("mine", since=1)))) == []
+    assert outcomes(server.decide(link_with_updates(write_update("mine", since=1)))) == []
 
     assert server.replica.snapshot.value == "x"
-    assert server.replica.queue[request()].since >= server.replica.snapshot.forgotten_before
+    assert server.replica.queue[make_request_id()].since >= server.replica.snapshot.forgotten_before
 
 
 def test_an_update_is_not_applied_after_a_later_one_of_its_client() -> None:
     """The update's ``since`` must not advance when the later request's session is evicted."""
     server = server_with_queued_write()
-    server.decide(link_of(write("later", number=2)))
+    server.decide(link_with_updates(write_update("later", number=2)))
 
     answers = decide_other_clients_writes(server, 5)
 
@@ -71,16 +73,18 @@ def test_an_update_is_not_applied_after_a_later_one_of_its_client() -> None:
 def test_an_update_is_dropped_if_one_link_applies_and_evicts_a_later_request() -> None:
     """The later request is in the sessions neither before nor after that link."""
     server = server_with_queued_write()
-    others = (write("x", client=name) for name in "ab")
+    others = (write_update("x", client=name) for name in "ab")
 
-    assert outcomes(server.decide(link_of(write("later", number=2), *others))) == [FORGOTTEN]
+    assert outcomes(server.decide(link_with_updates(write_update("later", number=2), *others))) == [
+        FORGOTTEN
+    ]
 
 
 def test_updates_blocked_by_a_script_do_not_count_against_the_queue_limit() -> None:
     server = server_with_queued_write()
-    server.replica.mark_held([request(client="stranger")])
+    server.replica.mark_held([make_request_id(client="stranger")])
     assert not server.replica.has_room()
 
-    server.replica.mark_held([request()])
+    server.replica.mark_held([make_request_id()])
 
     assert server.replica.has_room()

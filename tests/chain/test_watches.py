@@ -14,7 +14,7 @@ from multipaxos.chain import watches
 from multipaxos.chain.links import RequestID, Update
 from multipaxos.chain.watches import WriteHistory, abort_watch_conflicts
 from multipaxos.machines import find_machine
-from multipaxos.machines.pipelines import expect_unwritten, pack_conditional
+from multipaxos.machines.pipelines import expect_unwritten, pack_conditional_transaction
 
 KEYS = [f"key {number}" for number in range(30)]
 
@@ -53,7 +53,7 @@ def test_the_history_is_exact_for_watched_keys_and_safe_for_all_others(
 def test_a_transaction_does_not_follow_a_flush_in_its_link() -> None:
     """FLUSHALL names no key, but may remove the watched one."""
     watch_condition = expect_unwritten(link=1, key_names=["guard"])
-    transaction = pack_conditional([watch_condition], [("SET", "a", "1")])
+    transaction = pack_conditional_transaction([watch_condition], [("SET", "a", "1")])
     flush, watching = (
         Update(request_id=RequestID(command[0], 1), command=command, since=1)
         for command in (("FLUSHALL",), transaction)

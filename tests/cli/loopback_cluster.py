@@ -10,7 +10,7 @@ from typing_extensions import override
 
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import Config, ServerConfig
-from multipaxos.instruments.cli.processes import write_config
+from multipaxos.instruments.cli.server_harness import write_config
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 

@@ -16,7 +16,7 @@ from multipaxos.cli import main
 from multipaxos.cli.cluster_access.alarms import why_not_bootstrapped
 from multipaxos.cli.recover import _next_steps
 from multipaxos.client import NotReachableError
-from multipaxos.configuration.advice import with_options
+from multipaxos.configuration.advice import add_options_to_commands
 from multipaxos.configuration.config import load_config
 from multipaxos.joining.generated_files import write_files
 from multipaxos.joining.settings import read_settings
@@ -30,7 +30,9 @@ def suggested_arguments(message: str) -> list[str]:
 def test_suggested_command_quotes_a_path_with_spaces_and_quotes() -> None:
     path = 'my "main" cluster.toml'
 
-    message = with_options("raise it with 'multipaxos rules set quota_mib'", {"--config": path})
+    message = add_options_to_commands(
+        "raise it with 'multipaxos rules set quota_mib'", {"--config": path}
+    )
 
     assert suggested_arguments(message) == ["rules", "set", "quota_mib", "MIB", "--config", path]
 

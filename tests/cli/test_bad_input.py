@@ -19,7 +19,7 @@ from click.testing import CliRunner, Result
 from multipaxos.cli import main
 from multipaxos.cli.values import execute
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import loopback_servers, write_config
+from multipaxos.instruments.cli.server_harness import loopback_servers, write_config
 
 
 @pytest.fixture(scope="module")

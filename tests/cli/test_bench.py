@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from multipaxos.cli import main
-from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.instruments.cli.server_harness import free_ports
 
 
 def run(*arguments: str) -> Result:

@@ -23,7 +23,7 @@ from multipaxos.cli import main
 from multipaxos.cli.cluster_access.failures import to_cli_error
 from multipaxos.client import AuthenticationError
 from multipaxos.front_end.commands import resp
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.machines.register import Register
 
 WAIT_SECONDS_MAX = 15.0

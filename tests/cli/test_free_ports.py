@@ -2,7 +2,7 @@
 
 import socket
 
-from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.instruments.cli.server_harness import free_ports
 
 
 def test_port_is_not_offered_again_before_its_server_has_started() -> None:

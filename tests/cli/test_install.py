@@ -24,7 +24,7 @@ from zipfile import ZipFile
 import pytest
 import yaml
 from click.testing import Result
-from tests.cli.test_setup import THREE_HOSTS, in_a_folder, read_all_files, run  # noqa: F401 - a fixture
+from tests.cli.test_setup import THREE_HOSTS, in_a_folder, read_all_files, run_cli  # noqa: F401 - a fixture
 
 from multipaxos.cli.cluster_access.statuses import StatusResponses
 from multipaxos.cli.deployment import checks, install
@@ -83,7 +83,7 @@ def simulate_install(
         patch.setattr(install, "RELOAD_SECONDS", 0)
         patch.setattr(install, "STEADY_SECONDS", 0)
         patch.setattr(checks, "POLL_SECONDS", 0)
-        result = run(f"install main --wait 0.001 {arguments}")
+        result = run_cli(f"install main --wait 0.001 {arguments}")
     return "".join(steps), result
 
 
@@ -145,7 +145,7 @@ def test_servers_restart_last_and_only_if_a_quorum_remains(
     expected_steps: str,
     expected_error: str,
 ) -> None:
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
 
     steps, result = simulate_install(arguments, lambda _: statuses, exit_codes)
 
@@ -156,7 +156,7 @@ def test_servers_restart_last_and_only_if_a_quorum_remains(
 
 def test_a_server_that_does_not_stay_up_ends_the_restarts() -> None:
     """The other servers would fail in the same way."""
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     serving_after_restart = iter(["ABC"])
 
     steps, result = simulate_install(
@@ -185,7 +185,7 @@ def test_a_release_that_cannot_read_the_state_reaches_no_host(
     """Even --force is refused, because the server could never start."""
     wheel = f"multipaxos-{release}-py3-none-any.whl"
     ZipFile(wheel, "w").close()
-    run(f"setup main {THREE_HOSTS} --wheel {wheel}")
+    run_cli(f"setup main {THREE_HOSTS} --wheel {wheel}")
 
     steps, result = simulate_install(
         "--force", lambda _: fake_statuses("ABC", "ABC", **status_overrides)
@@ -206,7 +206,7 @@ def test_the_machine_version_of_this_release_is_known() -> None:
 
 @pytest.mark.parametrize("exit_codes, expected_steps", [({}, "abcABCP"), ({"B": 2}, "abcABp")])
 def test_proxies_restart_after_the_servers(exit_codes: dict[str, int], expected_steps: str) -> None:
-    run(f"setup main {THREE_HOSTS} --proxy P=10.0.0.7")
+    run_cli(f"setup main {THREE_HOSTS} --proxy P=10.0.0.7")
     recovered = fake_statuses("ABC", "ABC", chain="9c61.2", succeeds="9c61")
 
     assert simulate_install("", lambda _: recovered, exit_codes)[0] == expected_steps
@@ -227,11 +227,11 @@ def test_a_certificate_that_clients_would_refuse_reaches_no_host(
     source: str, expected_error: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All servers would load their certificates at once, and no client could connect."""
-    run(f"setup main {THREE_HOSTS}")
-    run(f"setup other {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup other {THREE_HOSTS}")
     with monkeypatch.context() as patch:
         patch.setattr(certificates, "SERVER_DAYS", -0.5)
-        run(f"setup {shutil.copytree('main', 'old')} --renew")
+        run_cli(f"setup {shutil.copytree('main', 'old')} --renew")
     for path in Path(source).glob("server.*"):
         shutil.copy(path, "main/B")
     monkeypatch.setattr(install.Hosts, "statuses", lambda _: fake_statuses("ABC", "ABC"))
@@ -239,12 +239,12 @@ def test_a_certificate_that_clients_would_refuse_reaches_no_host(
         install.Hosts, "run_installer", lambda *_: pytest.fail("a host was changed")
     )
 
-    result = run("install main --force")
+    result = run_cli("install main --force")
 
     assert result.exit_code == 2
     assert expected_error in result.stderr
-    assert expected_error in run("setup main").stderr
-    assert not run("setup main --renew").stderr
+    assert expected_error in run_cli("setup main").stderr
+    assert not run_cli("setup main --renew").stderr
 
 
 def test_the_real_hosts_tool_finds_the_install_command_in_the_manual() -> None:
@@ -291,7 +291,7 @@ def host(tmp_path: Path) -> Path:
     for name in ("etc/systemd/system/multi-user.target.wants", "usr/local/bin"):
         (root / name).mkdir(parents=True)
     (root / "state").write_text("dead\n")
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     config = Path("main/cluster.toml")
     config.write_text(config.read_text().replace("/var/lib/multipaxos", str(root / "var")))
     code, output = run_install_script(root)
@@ -302,7 +302,7 @@ def host(tmp_path: Path) -> Path:
 
 def run_install_script(root: Path, *options: str, folder: str = "main/A") -> tuple[int, str]:
     """Copy *folder* to the host at *root* and run its script; return exit code and output."""
-    run("setup main")
+    run_cli("setup main")
     path = Path(shutil.copytree(folder, root / "copy"), "install.sh")
     # Drop the system group, and shorten the script's wait.
     text = path.read_text().replace(" -g multipaxos", "").replace("_max=1800", "_max=3")
@@ -319,10 +319,10 @@ def run_install_script(root: Path, *options: str, folder: str = "main/A") -> tup
 
 def test_only_a_new_configuration_restarts_the_server(host: Path) -> None:
     assert run_install_script(host) == (0, "A: is up to date\n")
-    run("setup main --renew")
+    run_cli("setup main --renew")
     assert run_install_script(host) == (0, "A: updated server.crt server.key\n")
-    run("users main/users.toml remove app")
-    run("setup main D=10.0.0.4")
+    run_cli("users main/users.toml remove app")
+    run_cli("setup main D=10.0.0.4")
 
     waiting = run_install_script(host, "--keep-running")
     code, output = run_install_script(host)
@@ -349,7 +349,7 @@ def test_what_an_earlier_installation_left_behind_is_deleted(host: Path) -> None
 
 def test_the_host_of_another_server_or_cluster_is_left_alone(host: Path) -> None:
     """A mistyped address must not destroy a server."""
-    run(f"setup other {THREE_HOSTS}")
+    run_cli(f"setup other {THREE_HOSTS}")
     (host / "etc/systemd/system/multi-user.target.wants/multipaxos@A.service").symlink_to("unit")
     before = read_all_files()
 
@@ -376,7 +376,7 @@ def test_a_file_that_the_host_s_release_refuses_is_not_installed(host: Path, nam
 def test_a_lost_connection_does_not_leave_the_server_stopped(host: Path, signal: str) -> None:
     systemctl = host / "bin/systemctl"
     systemctl.write_text(systemctl.read_text().replace("stop*)", f"stop*) kill -{signal} $PPID;"))
-    run("setup main D=10.0.0.4")
+    run_cli("setup main D=10.0.0.4")
 
     run_install_script(host)
 
@@ -409,7 +409,7 @@ def test_a_halted_server_is_not_started_until_its_state_is_removed(host: Path) -
 def test_a_new_configuration_does_not_start_a_halted_server(host: Path) -> None:
     """The new configuration may fix the problem, but only the operator can know that."""
     (host / "state").write_text("failed\n")
-    run("setup main D=10.0.0.4")
+    run_cli("setup main D=10.0.0.4")
 
     code, output = run_install_script(host)
 
@@ -426,11 +426,11 @@ def test_a_failed_installation_can_be_rolled_back(
     systemctl = host / "bin/systemctl"
     original = systemctl.read_text()
     systemctl.write_text(original.replace("echo running", f"echo {state}"))
-    run("setup main D=10.0.0.4")
+    run_cli("setup main D=10.0.0.4")
     assert expected_error in run_install_script(host)[1]
 
     systemctl.write_text(original.replace("s/running/active/", "s/start/activating/"))
-    run("setup main --remove D")
+    run_cli("setup main --remove D")
 
     assert run_install_script(host)[0] == 0
     assert (host / "state").read_text() == "running\n"
@@ -439,10 +439,10 @@ def test_a_failed_installation_can_be_rolled_back(
 @pytest.mark.parametrize("is_edited", [False, True])
 def test_an_older_copy_of_the_folder_is_refused(host: Path, is_edited: bool) -> None:
     shutil.copytree("main", "old")
-    run("users main/users.toml remove app")
+    run_cli("users main/users.toml remove app")
     run_install_script(host)
     if is_edited:
-        run("setup old --renew")
+        run_cli("setup old --renew")
     before = read_all_files()
 
     exit_codes = [
@@ -457,11 +457,11 @@ def test_an_older_copy_of_the_folder_is_refused(host: Path, is_edited: bool) -> 
 def test_a_folder_with_a_reverted_change_is_not_outdated(host: Path) -> None:
     """A host may also have missed revisions, or have none because release 0.6.0 installed it."""
     users = Path("main/users.toml").read_bytes()
-    run("users main/users.toml remove app")
+    run_cli("users main/users.toml remove app")
     run_install_script(host)
     Path("main/users.toml").write_bytes(users)
-    run("setup main --renew")
-    run("setup main --renew")
+    run_cli("setup main --renew")
+    run_cli("setup main --renew")
 
     assert run_install_script(host)[0] == 0
     # These files hold the folder's history, by which a host detects an outdated copy.
@@ -473,7 +473,7 @@ def test_a_folder_with_a_reverted_change_is_not_outdated(host: Path) -> None:
 def test_the_users_that_change_are_named(host: Path) -> None:
     (host / "opt/multipaxos/.venv/bin/python").write_text(f'exec "{sys.executable}" "$@"')
     for change in ("remove app", "add new --certificate new", "grant admin --read logs/"):
-        run(f"users main/users.toml {change}")
+        run_cli(f"users main/users.toml {change}")
 
     output = run_install_script(host)[1]
 
@@ -488,7 +488,7 @@ def test_a_downgrade_needs_confirmation_that_the_state_is_readable(host: Path) -
     )
     wheel = "multipaxos-0.9.0-py3-none-any.whl"
     ZipFile(wheel, "w").close()
-    run(f"setup main --wheel {wheel}")
+    run_cli(f"setup main --wheel {wheel}")
 
     assert "may be unable to read the state of 0.10.0" in run_install_script(host)[1]
     assert (
@@ -518,7 +518,7 @@ def test_a_new_release_is_installed_atomically_while_the_old_one_runs(
     old = (venv / "bin/multipaxos").read_text()
     wheel = "multipaxos-9.0.0-py3-none-any.whl"
     ZipFile(wheel, "w").close()
-    run(f"setup main --wheel {wheel}")
+    run_cli(f"setup main --wheel {wheel}")
     if is_interrupted:
         (host / "cut").touch()
         assert run_install_script(host)[0] == 1
@@ -536,29 +536,29 @@ def test_a_new_release_is_installed_atomically_while_the_old_one_runs(
 
 def test_a_restore_drill_does_not_redirect_production_proxies(host: Path) -> None:
     """The drill's copied folder lists these proxies, but only a real restore may move them."""
-    run("setup main --proxy shop=10.0.0.7")
+    run_cli("setup main --proxy shop=10.0.0.7")
     (host / "status").write_text("Serving.")
     run_install_script(host, folder="main/shop")
-    run(f"setup {shutil.copytree('main', 'drill')} D=10.0.0.4 --remove A --remove B --remove C")
+    run_cli(f"setup {shutil.copytree('main', 'drill')} D=10.0.0.4 --remove A --remove B --remove C")
     before = read_all_files()
 
     assert "has none of the proxy's servers" in run_install_script(host, folder="drill/shop")[1]
 
     assert read_all_files() == before
     Path("drill/cluster.chain").write_text('{"chain_id": "9c.2", "succeeds": "9c", "link": 5}')
-    run("setup drill")
+    run_cli("setup drill")
     assert run_install_script(host, folder="drill/shop")[0] == 0
 
 
 def test_a_proxy_gets_new_files_without_a_restart(host: Path) -> None:
-    run("setup main --proxy shop=10.0.0.1")
+    run_cli("setup main --proxy shop=10.0.0.1")
     (host / "etc/systemd/system/multi-user.target.wants/multipaxos@A.service").symlink_to("unit")
     (host / "status").write_text("Serving.")
     assert run_install_script(host, folder="main/shop")[1].endswith(
         "starts the proxy\nshop: Serving.\n"
     )
     Path("main/clients/app.password").write_text("new\n")
-    run("setup main D=10.0.0.4")
+    run_cli("setup main D=10.0.0.4")
 
     assert run_install_script(host, folder="main/shop") == (
         0,
@@ -585,11 +585,11 @@ def test_kubernetes_install_refuses_an_outdated_folder(monkeypatch: pytest.Monke
         return subprocess.CompletedProcess(arguments, 0, json.dumps(applied).encode())
 
     monkeypatch.setattr(subprocess, "run", kubectl)
-    run("setup main --kubernetes store")
-    assert "The user app was added." in run("install main").output
+    run_cli("setup main --kubernetes store")
+    assert "The user app was added." in run_cli("install main").output
     shutil.copytree("main", "old")
-    run("users main/users.toml remove app")
+    run_cli("users main/users.toml remove app")
 
-    assert run("install main").output == "The user app was removed.\n"
-    assert "Nothing was changed" in run("install old").output
-    assert run("install old --force").output == "The user app was added.\n"
+    assert run_cli("install main").output == "The user app was removed.\n"
+    assert "Nothing was changed" in run_cli("install old").output
+    assert run_cli("install old --force").output == "The user app was added.\n"

@@ -18,7 +18,7 @@ from click.testing import CliRunner
 from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.cli import main
 from multipaxos.cli.cluster_access.targets import Targets, TargetServer
-from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.cli.members import format_members
 from multipaxos.cli.recover import choose_survivor, record_successor
 from multipaxos.cli.status import format_statuses as status_lines_of
@@ -133,7 +133,7 @@ def test_best_survivor_has_the_highest_link_and_then_the_highest_acceptance() ->
     ],
 )
 def test_recovery_is_refused_with_the_reason(statuses: dict[str, Any], message: str) -> None:
-    with pytest.raises(CommandFailedError) as refused:
+    with pytest.raises(CliFailureError) as refused:
         choose_survivor(statuses)
 
     assert message in str(refused.value)

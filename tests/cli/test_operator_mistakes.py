@@ -24,7 +24,7 @@ import pytest
 from click.testing import Result
 from tests.cli.test_install import fake_statuses, host, run_install_script, simulate_install  # noqa: F401 - a fixture
 from tests.cli.test_members import make_member
-from tests.cli.test_setup import THREE_HOSTS, in_a_folder, read_all_files, run  # noqa: F401 - a fixture
+from tests.cli.test_setup import THREE_HOSTS, in_a_folder, read_all_files, run_cli  # noqa: F401 - a fixture
 from tests.runtime.test_backup_file import SMALL_STATE, make_backup
 
 from multipaxos.cli import members
@@ -50,7 +50,7 @@ def chain(monkeypatch: pytest.MonkeyPatch) -> str:
     """Return the chain of ``monday.backup``, which is restored behind a firewall."""
     monkeypatch.setattr(liveness_probes, "accepts_connections", lambda _: False)
     monkeypatch.setattr("multipaxos.cli.restore.fetch_target_statuses", lambda _: {})
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     (path := Path("monday.backup")).write_bytes(make_backup(SMALL_STATE))
     with read_backup(path) as reader:
         return reader.header.chain
@@ -58,7 +58,9 @@ def chain(monkeypatch: pytest.MonkeyPatch) -> str:
 
 def restore(options: str = "") -> Result:
     """Restore the backup on server D."""
-    return run(f"restore monday.backup D --config main/D/cluster.toml --state-dir state {options}")
+    return run_cli(
+        f"restore monday.backup D --config main/D/cluster.toml --state-dir state {options}"
+    )
 
 
 @pytest.mark.parametrize(
@@ -85,9 +87,9 @@ def test_servers_that_were_last_seen_serving_are_replaced_only_by_force(
             "accepts_connections",
             lambda endpoint: is_listening and endpoint[0] == "10.0.0.2",
         )
-        run(f"setup main {REPLACE_ALL_SERVERS}")
-    run("setup main E=10.0.0.5")
-    run("setup main --remove E")
+        run_cli(f"setup main {REPLACE_ALL_SERVERS}")
+    run_cli("setup main E=10.0.0.5")
+    run_cli("setup main --remove E")
 
     result = restore()
 
@@ -108,7 +110,7 @@ def test_a_server_dropped_by_its_cluster_no_longer_blocks_a_restore(
         patch.setattr(
             setup, "fetch_target_statuses", lambda _: {"B": {"phase": "serving", "chain": chain}}
         )
-        run("setup main --remove B")
+        run_cli("setup main --remove B")
     listed = [
         {"uid": uid, "votes": True, "peer": f"10.0.0.{'_ABC'.index(uid)}:7101"} for uid in peers
     ]
@@ -116,7 +118,7 @@ def test_a_server_dropped_by_its_cluster_no_longer_blocks_a_restore(
     status = {**fake_statuses("A", "A", chain=served)["A"], "members": listed}  # type: ignore[dict-item]
 
     simulate_install("A", lambda _: {"A": status, "C": status})
-    run("setup main D=10.0.0.4 --remove A --remove C")
+    run_cli("setup main D=10.0.0.4 --remove A --remove C")
 
     assert restore().exit_code == code
 
@@ -130,7 +132,7 @@ def test_a_pending_restore_does_not_start_if_a_removed_server_was_serving(
     monkeypatch.setattr(
         setup, "fetch_target_statuses", lambda _: {"B": {"phase": "serving", "chain": "9c61"}}
     )
-    run("setup main --remove B")
+    run_cli("setup main --remove B")
     before = read_all_files()
 
     code, output = run_install_script(host)
@@ -171,7 +173,7 @@ def install(
 def test_a_deployment_that_had_data_does_not_bootstrap_an_empty_cluster(
     arguments: str, codes: dict[str, int], before: StatusResponses, is_refused: bool
 ) -> None:
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     assert install("", EMPTY_HOST_CODES, STOPPED, "9c61")[1].exit_code == 0
 
     steps, result = install(arguments, codes, before, "9c61.2")
@@ -183,7 +185,7 @@ def test_a_deployment_that_had_data_does_not_bootstrap_an_empty_cluster(
 @pytest.mark.parametrize("codes", [EMPTY_HOST_CODES, dict.fromkeys(EMPTY_HOST_CODES, 255)])
 def test_rebuilt_hosts_are_installed_without_being_started(codes: dict[str, int]) -> None:
     """A restore needs the program installed. A host that is still booting may be empty too."""
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     install("", EMPTY_HOST_CODES, STOPPED, "9c61")
 
     steps, result = install("A B C", codes, STOPPED, "e0")
@@ -206,7 +208,7 @@ def test_a_host_installed_with_no_start_has_only_a_lock_file(host: Path) -> None
 
 def test_a_host_that_lost_data_blocks_install_even_if_no_cluster_is_recorded() -> None:
     """Deployment folders of release 0.9.0 record no cluster."""
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
 
     steps, result = install("", EMPTY_HOST_CODES | {"!a": EXIT_LOST_DATA}, STOPPED, "9c61")
 
@@ -215,7 +217,7 @@ def test_a_host_that_lost_data_blocks_install_even_if_no_cluster_is_recorded() -
 
 def test_a_deployment_adopts_a_new_empty_cluster_only_by_force() -> None:
     """Empty hosts that reboot may form a new cluster. Our Redis proxy must not be pointed at it."""
-    run(f"setup main {THREE_HOSTS} --proxy P=10.0.0.7")
+    run_cli(f"setup main {THREE_HOSTS} --proxy P=10.0.0.7")
     install("", EMPTY_HOST_CODES, STOPPED, "9c61")
     empty = fake_statuses("ABC", "ABC", chain="e0")
 
@@ -263,18 +265,18 @@ def test_repeating_an_interrupted_membership_change_updates_the_deployment(
     line: str, current_members: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The servers would refuse the change a second time."""
-    run(f"setup main {THREE_HOSTS} D=10.0.0.4")
+    run_cli(f"setup main {THREE_HOSTS} D=10.0.0.4")
     monkeypatch.setattr(members, "run_admin_request", lambda *_, is_read: current_members)  # noqa: ARG005
     monkeypatch.setattr(members, "_wait_until_voter", lambda *_: None)
 
-    result = run(f"{line} --config main/cluster.toml")
+    result = run_cli(f"{line} --config main/cluster.toml")
 
     assert result.exit_code == 0
     assert [*load_config("main/cluster.toml").servers] == [*"ACD"]
 
 
 def test_a_new_cluster_that_waits_for_a_lost_server_names_the_remedy() -> None:
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     blank = dict.fromkeys(("master", "lease", "promised", "accepted", "value"))
     responses = fake_statuses("", "AB", chain="", phase="no memory: waiting for C", **blank)
 
@@ -304,10 +306,10 @@ def edit(path: str, old: str, new: str) -> None:
 )
 def test_the_unit_can_write_to_any_state_directory(state_dir: str, bind_path: str | None) -> None:
     """The systemd unit makes all other paths read-only."""
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     edit("main/cluster.toml", "/var/lib/multipaxos", state_dir)
 
-    run("setup main")
+    run_cli("setup main")
 
     unit = Path("main/A/multipaxos@.service").read_text()
     assert f"RequiresMountsFor={bind_path or '/var/lib/multipaxos'}\n" in unit
@@ -345,9 +347,9 @@ def test_the_script_finds_the_servers_in_inline_tables(host: Path) -> None:  # n
     inline = '{} = {{ peer = "10.0.0.{n}:7101", "client" = "10.0.0.{n}:7001" }}\n'
     servers = "".join(inline.format(uid, n=n) for n, uid in enumerate("ABC", 1))
     Path("main/clients/cluster.toml").write_text(f"{start}[servers]\n{servers}")
-    run("setup main --proxy shop=10.0.0.7")
+    run_cli("setup main --proxy shop=10.0.0.7")
     (host / "status").write_text("Serving.")
-    run(f"setup {shutil.copytree('main', 'drill')} {REPLACE_ALL_SERVERS}")
+    run_cli(f"setup {shutil.copytree('main', 'drill')} {REPLACE_ALL_SERVERS}")
 
     assert [run_install_script(host, folder="main/shop")[0] for _ in range(2)] == [0, 0]
     assert "has none of the proxy's servers" in run_install_script(host, folder="drill/shop")[1]
@@ -355,7 +357,7 @@ def test_the_script_finds_the_servers_in_inline_tables(host: Path) -> None:  # n
 
 def test_connect_takes_the_administrator_s_configuration() -> None:
     """That file names a certificate that exists only in each server's own folder."""
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     edit("main/clients/cluster.toml", "[tls]", '[tls]\ncertificate_file = "mine.crt"')
 
     pool = partial(

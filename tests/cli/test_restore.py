@@ -22,7 +22,7 @@ from multipaxos.configuration.address import Address
 from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
 from multipaxos.configuration.config import Config, built_in_config
 from multipaxos.configuration.user_editions import with_new_stamp
-from multipaxos.instruments.cli.processes import loopback_servers, write_config
+from multipaxos.instruments.cli.server_harness import loopback_servers, write_config
 from multipaxos.runtime.peers.removal_notices import RemovalNotice
 from multipaxos.runtime.storage.backup_file import trailer_line
 

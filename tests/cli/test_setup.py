@@ -40,7 +40,7 @@ def in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("multipaxos.cli.deployment.setup.accepts_connections", lambda _: False)
 
 
-def run(line: str) -> Result:
+def run_cli(line: str) -> Result:
     return CliRunner().invoke(main, line, catch_exceptions=False)
 
 
@@ -64,7 +64,7 @@ def tls_handshake(uid: str, host: str) -> None:
 
 
 def test_each_folder_has_only_the_secrets_that_it_needs() -> None:
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
 
     host = load_config("main/B/cluster.toml")
     clients = load_config("main/clients/cluster.toml")
@@ -95,15 +95,15 @@ def test_the_manual_shows_the_commands_that_are_printed() -> None:
     """The manual's first two commands, which create the deployment, are skipped."""
     _, _, *later_lines = blocks_in("docs/running.md")[0].text.splitlines()
 
-    output = run(f"setup main {THREE_HOSTS}").output.replace(str(Path.cwd()), "~")
+    output = run_cli(f"setup main {THREE_HOSTS}").output.replace(str(Path.cwd()), "~")
 
     documented = [line.replace(" ~/", " ").replace(".venv/bin/", "")[2:] for line in later_lines]
     assert [line.strip() for line in output.splitlines() if line.startswith(" ")] == documented
 
 
 def test_a_certificate_is_valid_only_for_its_own_host() -> None:
-    run(f"setup main {THREE_HOSTS}")
-    run("setup main D=D.example.org.,2001:db8::4")
+    run_cli(f"setup main {THREE_HOSTS}")
+    run_cli("setup main D=D.example.org.,2001:db8::4")
 
     for uid, host in (("B", "10.0.0.2"), ("B", "b.example.org"), ("D", "2001:db8::4")):
         tls_handshake(uid, host)
@@ -113,20 +113,20 @@ def test_a_certificate_is_valid_only_for_its_own_host() -> None:
 
 def test_servers_on_one_host_get_a_warning() -> None:
     """Sharing a host is fine for an experiment, but is more often a typo."""
-    assert "share a host" not in run(f"setup main {THREE_HOSTS}").stderr
-    assert "share a host" in run("setup main D=10.0.0.1").stderr
+    assert "share a host" not in run_cli(f"setup main {THREE_HOSTS}").stderr
+    assert "share a host" in run_cli("setup main D=10.0.0.1").stderr
 
 
 @pytest.mark.slow
 def test_all_hosts_get_what_the_operator_has_changed() -> None:
-    run(f"setup main {THREE_HOSTS}")
-    run("users main/users.toml add team --certificate team")
+    run_cli(f"setup main {THREE_HOSTS}")
+    run_cli("users main/users.toml add team --certificate team")
     config = Path("main/cluster.toml")
     config.write_text(config.read_text() + "[settings]\nlease_seconds = 2.0")
     before = read_all_files()
 
-    run("setup main D=10.0.0.4")
-    result = run(f"setup main {THREE_HOSTS} E=10.0.0.4")
+    run_cli("setup main D=10.0.0.4")
+    result = run_cli(f"setup main {THREE_HOSTS} E=10.0.0.4")
 
     added = load_config("main/E/cluster.toml")
     assert read_all_files()["main/A/server.crt"] == before["main/A/server.crt"]
@@ -139,15 +139,15 @@ def test_all_hosts_get_what_the_operator_has_changed() -> None:
     assert read_all_files()["main/E/cluster.key"] == before["main/A/cluster.key"]
     assert str(added.server("E").peer) == "10.0.0.4:7102"
     assert "members add E" in result.output
-    assert "Changed nothing" in run(f"setup main {THREE_HOSTS}").output
+    assert "Changed nothing" in run_cli(f"setup main {THREE_HOSTS}").output
 
 
 def test_a_renewed_certificate_keeps_its_names() -> None:
     """The configuration lists only the first of a host's names."""
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     before = read_all_files()
 
-    run("setup main --renew")
+    run_cli("setup main --renew")
 
     assert read_all_files()["main/B/server.key"] != before["main/B/server.key"]
     tls_handshake("B", "b.example.org")
@@ -158,7 +158,7 @@ def test_a_renewed_certificate_keeps_its_names() -> None:
     "line", ["members replace B D", "members remove B", "setup main --remove B"]
 )
 def test_no_configuration_lists_a_former_member(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    run(f"setup main {THREE_HOSTS} D=10.0.0.4")
+    run_cli(f"setup main {THREE_HOSTS} D=10.0.0.4")
     config = Path("main/cluster.toml")
     config.write_text(config.read_text().replace("[servers.C]", "# In Oslo.\n[servers.C]"))
     monkeypatch.setenv("MULTIPAXOS_CONFIG", str(config))
@@ -166,26 +166,26 @@ def test_no_configuration_lists_a_former_member(line: str, monkeypatch: pytest.M
     for name in ("_wait_until_voter", "_await_next_link"):
         monkeypatch.setattr(members, name, lambda *_: None)
 
-    run(line)
+    run_cli(line)
 
     for folder in (".", "clients", *"ACD"):
         assert [*load_config(f"main/{folder}/cluster.toml").servers] == [*"ACD"]
     assert "# In Oslo." in config.read_text()
-    assert "Changed nothing" in run("setup main").output
+    assert "Changed nothing" in run_cli("setup main").output
 
 
 def test_a_folder_of_release_0_5_0_is_migrated() -> None:
     """Release 0.5.0 listed an added host only in that host's own folder."""
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     first = read_all_files()
-    run("setup main D=10.0.0.4")
+    run_cli("setup main D=10.0.0.4")
     old = read_all_files()["main/cluster.toml"]
     Path("main/D/cluster.toml").write_bytes(old)
     Path("main/cluster.toml").write_bytes(first["main/cluster.toml"])
     Path("main/D/admin.password").write_bytes(first["main/admin.password"])
     Path("main/D/multipaxos-0.5.0-py3-none-any.whl").touch()
 
-    run("setup main")
+    run_cli("setup main")
 
     assert [*load_config("main/cluster.toml").servers] == [*"ABCD"]
     assert "main/D/admin.password" not in read_all_files()
@@ -197,11 +197,11 @@ def test_hosts_get_the_last_wheel_with_its_own_locked_dependencies() -> None:
     ZipFile("multipaxos-1.whl", "w").close()
     with ZipFile("multipaxos-2.whl", "w") as wheel:
         wheel.writestr("multipaxos/cli/setup_files/runtime.txt", "click==9")
-    run(f"setup main {THREE_HOSTS} --wheel multipaxos-2.whl")
+    run_cli(f"setup main {THREE_HOSTS} --wheel multipaxos-2.whl")
     assert read_all_files()["main/A/requirements.txt"] == b"click==9"
 
-    run("setup main --wheel multipaxos-1.whl")
-    run("setup main D=10.0.0.4")
+    run_cli("setup main --wheel multipaxos-1.whl")
+    run_cli("setup main D=10.0.0.4")
 
     assert [path.name for path in Path("main").rglob("*.whl")] == ["multipaxos-1.whl"] * 5
     assert b"--hash=sha256:" in read_all_files()["main/D/requirements.txt"]
@@ -212,21 +212,21 @@ def test_hosts_get_the_last_wheel_with_its_own_locked_dependencies() -> None:
     "name", ["users.toml", "cluster.key", "cluster.toml", "B/server.key", "ca.crt"]
 )
 def test_a_damaged_source_file_reaches_no_host(name: str) -> None:
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     Path("main", name).write_text("[oops")
     before = read_all_files()
 
-    result = run("setup main")
+    result = run_cli("setup main")
 
     assert (result.exit_code, read_all_files()) == (2, before)
     assert name in result.output
 
 
 def test_a_folder_that_was_moved_away_is_made_again() -> None:
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     Path("main/A").rename("old")
 
-    result = run("setup main A=10.0.0.1")
+    result = run_cli("setup main A=10.0.0.1")
 
     tls_handshake("A", "10.0.0.1")
     assert read_all_files()["main/A/server.crt"] != read_all_files()["old/server.crt"]
@@ -264,12 +264,12 @@ def test_a_folder_that_was_moved_away_is_made_again() -> None:
     ],
 )
 def test_a_refused_setup_writes_nothing(line: str, message: str) -> None:
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     Path("taken/B").mkdir(parents=True)
     Path("taken/B/server.key").write_text("mine")
     before = read_all_files(), sorted(Path().rglob("*"))
 
-    result = run(f"setup {line}")
+    result = run_cli(f"setup {line}")
 
     assert result.exit_code == 2
     assert message in result.output
@@ -278,7 +278,7 @@ def test_a_refused_setup_writes_nothing(line: str, message: str) -> None:
 
 def test_the_unit_and_its_script_leave_the_options_to_the_configuration() -> None:
     """Otherwise a change to the configuration would have no effect."""
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
 
     unit = Path("main/A/multipaxos@.service").read_text()
 
@@ -293,12 +293,12 @@ def server_options_for(line: str, monkeypatch: pytest.MonkeyPatch) -> ServerOpti
     """Return the options with which *line* would start a server."""
     captured: list[ServerOptions] = []
     monkeypatch.setattr("multipaxos.runtime.process.run_server", captured.append)
-    run(line)
+    run_cli(line)
     return captured[0]
 
 
 def test_a_server_needs_only_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    run("setup main A=a.example.org")
+    run_cli("setup main A=a.example.org")
     config = Path("main/A/cluster.toml")
     config.write_text(config.read_text().replace("quiet", 'transport = "tcp"\nquiet'))
     monkeypatch.setenv("MULTIPAXOS_CONFIG", str(config))
@@ -359,14 +359,14 @@ def test_a_bad_option_in_the_configuration_is_named(line: str, message: str) -> 
     servers = "[servers.A]\npeer = '127.0.0.1:1'\nclient = '127.0.0.1:2'"
     Path("c.toml").write_text(f"cluster = 'main'\n{servers}\n[options]\n{line}")
 
-    result = run("server A --config c.toml")
+    result = run_cli("server A --config c.toml")
 
     assert result.exit_code == 2
     assert message in result.output
 
 
 def test_the_help_has_a_section_for_each_audience() -> None:
-    sections = run("--help").output.split("\nFor ")[1:]
+    sections = run_cli("--help").output.split("\nFor ")[1:]
 
     names = [
         [line.split()[0] for line in section.splitlines()[1:] if line[2:3].strip()]
@@ -382,10 +382,10 @@ def test_the_help_has_a_section_for_each_audience() -> None:
 
 def test_a_removed_server_is_added_to_the_list_of_former_servers() -> None:
     """After a restore, the new cluster must contact former servers to stop them."""
-    run(f"setup main {THREE_HOSTS} --proxy shop=10.0.0.7")
+    run_cli(f"setup main {THREE_HOSTS} --proxy shop=10.0.0.7")
 
-    run("setup main --remove B --remove shop")
-    run("setup main --remove C")
+    run_cli("setup main --remove B --remove shop")
+    run_cli("setup main --remove C")
 
     former = read_former_servers(Path("main/A/cluster.toml"))
     assert [*map(str, former)] == ["10.0.0.2:7101", "10.0.0.3:7101"]
@@ -408,12 +408,12 @@ def test_a_removed_server_is_added_to_the_list_of_former_servers() -> None:
 def test_an_invalid_or_conflicting_proxy_changes_nothing(
     arguments: str, appended_toml: str, message: str
 ) -> None:
-    run(f"setup main {THREE_HOSTS} --proxy shop=10.0.0.7")
+    run_cli(f"setup main {THREE_HOSTS} --proxy shop=10.0.0.7")
     with Path("main/proxies.toml").open("a") as file:
         file.write(appended_toml)
     before = read_all_files()
 
-    result = run(f"setup main {arguments}")
+    result = run_cli(f"setup main {arguments}")
 
     assert (result.exit_code, read_all_files()) == (2, before)
     assert message in result.stderr
@@ -421,11 +421,11 @@ def test_an_invalid_or_conflicting_proxy_changes_nothing(
 
 def test_removing_a_serving_server_warns_about_restores(monkeypatch: pytest.MonkeyPatch) -> None:
     """A drill begins by removing production servers that are still running."""
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     statuses = {"B": {"phase": "serving", "chain": "9c61"}, "C": {"phase": "removed"}}
     monkeypatch.setattr("multipaxos.cli.deployment.setup.fetch_target_statuses", lambda _: statuses)
 
-    output = run("setup main --remove B --remove C").stderr
+    output = run_cli("setup main --remove B --remove C").stderr
 
     assert "no longer lists B, but" in output
     assert "A restore from this folder needs --copy for a drill, or --force to stop" in output
@@ -433,9 +433,9 @@ def test_removing_a_serving_server_warns_about_restores(monkeypatch: pytest.Monk
 
 def test_replacing_all_servers_suggests_a_restore() -> None:
     """No member is left that could add the new servers, and proxies must not follow a drill."""
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
 
-    output = run("setup main D=10.0.0.4 --remove A --remove B --remove C").stdout
+    output = run_cli("setup main D=10.0.0.4 --remove A --remove B --remove C").stdout
 
     assert "members add" not in output
     assert "restore --copy" in output
@@ -443,12 +443,12 @@ def test_replacing_all_servers_suggests_a_restore() -> None:
 
 
 def test_comments_in_the_list_of_proxies_stay() -> None:
-    run(f"setup main {THREE_HOSTS} --proxy p=10.0.1.1 --proxy q=10.0.1.2")
+    run_cli(f"setup main {THREE_HOSTS} --proxy p=10.0.1.1 --proxy q=10.0.1.2")
     path = Path("main/proxies.toml")
     text = path.read_text().replace("[q]", "# The shop\n[q]")
     path.write_text(text, encoding="utf-8-sig", newline="\r\n")
 
-    run("setup main --remove p --proxy r=10.0.1.3")
+    run_cli("setup main --remove p --proxy r=10.0.1.3")
 
     assert "# The shop\n[q]" in path.read_text()
     assert ("[p]" in path.read_text(), "[r]" in path.read_text()) == (False, True)
@@ -456,9 +456,9 @@ def test_comments_in_the_list_of_proxies_stay() -> None:
 
 def test_an_edit_keeps_file_permissions() -> None:
     """The operator may have restricted the permissions on purpose."""
-    run(f"setup main {THREE_HOSTS}")
+    run_cli(f"setup main {THREE_HOSTS}")
     Path("main/cluster.toml").chmod(0o640)
 
-    run("setup main D=10.0.0.4")
+    run_cli("setup main D=10.0.0.4")
 
     assert stat.S_IMODE(Path("main/cluster.toml").stat().st_mode) == 0o640

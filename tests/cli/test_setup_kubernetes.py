@@ -2,7 +2,7 @@
 Tests that the manifests of ``multipaxos setup --kubernetes`` match each other and the program.
 
 The command writes them into a deployment folder, here ``main``, for the namespace ``store``.
-``check_command`` asserts that a command line is valid. ``hold_version`` keeps the cluster from
+``assert_valid_command_line`` asserts that a command line is valid. ``hold_version`` keeps the cluster from
 switching to a newer state machine version by itself.
 """
 
@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.cli.test_setup import in_a_folder, read_all_files, run, tls_handshake  # noqa: F401 - a fixture
-from tests.docs.commands import check_command
+from tests.cli.test_setup import in_a_folder, read_all_files, run_cli, tls_handshake  # noqa: F401 - a fixture
+from tests.docs.commands import assert_valid_command_line
 from tests.docs.documents import ROOT
 from tests.packaging.test_containers import PORTS, hosts_of, ports_of
 
@@ -42,7 +42,7 @@ def mount_secret(folder: str) -> Config:
 
 
 def test_pods_are_secured_and_get_no_secret_of_the_operator() -> None:
-    run(SETUP_COMMAND)
+    run_cli(SETUP_COMMAND)
 
     config = mount_secret("pods")
     clients = mount_secret("clients")
@@ -59,8 +59,8 @@ def test_pods_are_secured_and_get_no_secret_of_the_operator() -> None:
 
 
 def test_each_pod_is_a_server_of_the_configuration() -> None:
-    run(SETUP_COMMAND)
-    run("setup main multipaxos-3=multipaxos-3.multipaxos.store.svc")
+    run_cli(SETUP_COMMAND)
+    run_cli("setup main multipaxos-3=multipaxos-3.multipaxos.store.svc")
 
     config = mount_secret("pods")
     pods = spec_of("StatefulSet")
@@ -72,7 +72,7 @@ def test_each_pod_is_a_server_of_the_configuration() -> None:
     for uid, server in config.servers.items():
         assert hosts_of(server) == {f"{uid}.{pods['serviceName']}.store.svc"}
         assert ports_of(server) == PORTS
-    check_command(shlex.join(["multipaxos", *container["args"]]))
+    assert_valid_command_line(shlex.join(["multipaxos", *container["args"]]))
     assert container["env"][1]["value"] == f"{mounts['config']}/cluster.toml"
     assert config.options.state_dir == Path(mounts["state"], "state")
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
@@ -85,14 +85,14 @@ def test_each_pod_is_a_server_of_the_configuration() -> None:
 
 def test_the_sidecar_runs_the_proxy_with_the_clients_files() -> None:
     """The sidecar is our Redis proxy, which forwards an application's commands to the servers."""
-    run(SETUP_COMMAND)
+    run_cli(SETUP_COMMAND)
 
     pod = yaml.safe_load(read_all_files()["main/clients/sidecar.yaml"])["spec"]["template"]["spec"]
 
     (proxy,) = pod["initContainers"]
     state, volume = pod["volumes"]
     secret = yaml.safe_load(read_all_files()["main/clients/secret.yaml"])
-    check_command(shlex.join(["multipaxos", *proxy["args"]]))
+    assert_valid_command_line(shlex.join(["multipaxos", *proxy["args"]]))
     assert f"--config={proxy['volumeMounts'][0]['mountPath']}/cluster.toml" in proxy["args"]
     assert volume["secret"]["secretName"] == secret["metadata"]["name"]
     # The proxy's root file system is read-only, so it needs a volume to record its current chain.
@@ -101,16 +101,16 @@ def test_the_sidecar_runs_the_proxy_with_the_clients_files() -> None:
 
 @pytest.mark.slow
 def test_only_a_new_configuration_restarts_the_pods() -> None:
-    run(SETUP_COMMAND)
+    run_cli(SETUP_COMMAND)
     first = spec_of("StatefulSet")
     config = Path("main/cluster.toml")
 
-    run("users main/users.toml remove app")
-    run("setup main --renew")  # Issues new certificates.
+    run_cli("users main/users.toml remove app")
+    run_cli("setup main --renew")  # Issues new certificates.
     assert spec_of("StatefulSet") == first
     assert "users.app" not in Path(str(mount_secret("pods").users_file)).read_text()
     config.write_text(config.read_text().replace("/state", "/monday"))
-    run("setup main")
+    run_cli("setup main")
 
     assert spec_of("StatefulSet")["template"] != first["template"]
 
@@ -125,7 +125,7 @@ def test_only_a_new_configuration_restarts_the_pods() -> None:
 )
 def test_the_image_s_tag_is_not_part_of_its_name(image: str, fields: dict[str, str]) -> None:
     """Otherwise kustomize turns multipaxos:1 into multipaxos:1:1."""
-    run(f"setup main --kubernetes store --image {image}")
+    run_cli(f"setup main --kubernetes store --image {image}")
 
     kustomization = yaml.safe_load(Path("main/kustomization.yaml").read_text())
     assert kustomization["images"] == [{"name": "multipaxos", **fields}]
@@ -133,12 +133,12 @@ def test_the_image_s_tag_is_not_part_of_its_name(image: str, fields: dict[str, s
 
 
 def test_the_files_that_the_manual_names_follow_the_operator_s_image() -> None:
-    run(SETUP_COMMAND)
+    run_cli(SETUP_COMMAND)
     kustomization = Path("main/kustomization.yaml")
     text = kustomization.read_text().replace('newTag: "1"', "newTag: v2")
     kustomization.write_text(text)
 
-    run("setup main")
+    run_cli("setup main")
 
     assert kustomization.read_text() == text
     documented = re.findall(r"~/(main/[\w./]+)", (ROOT / "docs/kubernetes.md").read_text())

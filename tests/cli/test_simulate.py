@@ -27,7 +27,7 @@ from click.testing import CliRunner, Result
 
 from multipaxos.cli import main
 from multipaxos.instruments.bugs import BUGS
-from multipaxos.instruments.bugs.seeds import FIRST_SEEDS
+from multipaxos.instruments.bugs.seeds import FIRST_SEED_BY_BUG
 from multipaxos.instruments.cli import simulate_run
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.campaigns.shrink import Shrinker
@@ -377,7 +377,7 @@ def test_the_search_for_a_rare_bug_begins_with_a_seed_that_shows_it(
 
     result = simulate("--bug", "any-value")
 
-    assert f"Run 1, with seed {FIRST_SEEDS['any-value']}, failed." in result.stdout
+    assert f"Run 1, with seed {FIRST_SEED_BY_BUG['any-value']}, failed." in result.stdout
 
 
 @pytest.mark.slow

@@ -90,7 +90,7 @@ class FakeServer:
         newest = len(self.cluster.links)
         return newest if self.partitioned_at_link is None else min(newest, self.partitioned_at_link)
 
-    def proposals(self) -> list[list[str]]:
+    def received_proposals(self) -> list[list[str]]:
         """Return the proposals received, each as client id, sequence, earliest link, command."""
         return [arguments[2:] for arguments in self.received if arguments[1:2] == ["PROPOSE"]]
 
@@ -154,7 +154,7 @@ class FakeConnection:
             case ["MULTIPAXOS", "STATUS"]:
                 link = {"link": self.server.link_in_progress - 1}
                 return resp.bulk(json.dumps(link | self.server.status))
-            case ["MULTIPAXOS", "MEMBERS", *_] if self.server.cluster.knows_members:
+            case ["MULTIPAXOS", "MEMBERS", *_] if self.server.cluster.records_membership:
                 return resp.bulk(json.dumps(self.server.cluster.member_list(self.server)))
             case ["COMMAND", "DOCS"]:
                 return _command_docs_reply(self.server.cluster.machine)
@@ -283,7 +283,7 @@ class FakeCluster:
         return outcome
 
     @property
-    def knows_members(self) -> bool:
+    def records_membership(self) -> bool:
         """Whether the chain records its membership, which early releases did not."""
         return self.snapshots[-1].charter is not None
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-FORK_MARKS = [
+FORKING_TEST_MARKS = [
     pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here"),
     # Newer Pythons warn about forking a process that has threads, which these tests do on purpose.
     pytest.mark.filterwarnings("ignore:This process:DeprecationWarning"),

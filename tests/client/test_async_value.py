@@ -143,7 +143,7 @@ def test_a_cancelled_request_discards_its_connection() -> None:
             await task
 
         await value.set("y")
-        _client_id, sequence_number, *_ = cluster.servers[A].proposals()[-1]
+        _client_id, sequence_number, *_ = cluster.servers[A].received_proposals()[-1]
         return sequence_number
 
     assert run_with_cluster(main) == "2"
@@ -262,5 +262,5 @@ async def _as_object(answer: Awaitable[object]) -> object:
 
 async def _wait_for_proposal(cluster: SocketCluster) -> None:
     """Poll until server A has received a request (proposal): its thread signals no event."""
-    while not cluster.servers[A].proposals():  # noqa: ASYNC110
+    while not cluster.servers[A].received_proposals():  # noqa: ASYNC110
         await asyncio.sleep(0)

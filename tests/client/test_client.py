@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from multipaxos.chain.links import NOT_PROPOSED, Code
-from multipaxos.cli.cluster_access.alarms import is_refusal
+from multipaxos.cli.cluster_access.alarms import is_error_from_running_server
 from multipaxos.client import (
     AuthenticationError,
     BadArgumentError,
@@ -451,4 +451,7 @@ def test_a_host_name_does_not_make_a_connection_error_look_like_a_tls_error() ->
     with scripted_client(tls_only) as (client, _), pytest.raises(NotReachableError) as running:
         client.status()
 
-    assert (is_refusal(down.value), is_refusal(running.value)) == (False, True)
+    assert (
+        is_error_from_running_server(down.value),
+        is_error_from_running_server(running.value),
+    ) == (False, True)

@@ -107,7 +107,7 @@ def test_concurrent_calls_are_coalesced_into_few_requests() -> None:
     cluster, outcomes = run_concurrent_commands(*INCREMENTS)
 
     assert sorted(results(outcomes)) == list(range(1, 101))
-    assert len(cluster.servers[A].proposals()) == 3
+    assert len(cluster.servers[A].received_proposals()) == 3
 
 
 @TASKS_AND_THREADS
@@ -216,7 +216,9 @@ def test_values_too_large_for_one_batch_reply_still_reach_their_callers(concurre
         )
         # A proposal's command starts at index 3. A batch is sent as a MULTIPAXOS subcommand.
         batches = [
-            proposal for proposal in cluster.servers[A].proposals() if proposal[3] == "MULTIPAXOS"
+            proposal
+            for proposal in cluster.servers[A].received_proposals()
+            if proposal[3] == "MULTIPAXOS"
         ]
         return [*map(len, texts)], len(batches)
 
@@ -246,14 +248,14 @@ def test_slow_commands_and_those_with_long_results_are_not_coalesced(
     cluster, outcomes = run_concurrent_commands(*[command] * 10)
 
     assert len(results(outcomes)) == 10
-    assert len(cluster.servers[A].proposals()) == 10
+    assert len(cluster.servers[A].received_proposals()) == 10
 
 
 def test_transactions_are_not_coalesced() -> None:
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         calls = (value.transaction({}, ("INCR", "n"), ("INCR", "n")) for _ in range(10))
         replies = await asyncio.gather(*calls)
-        assert len(cluster.servers[A].proposals()) == 10
+        assert len(cluster.servers[A].received_proposals()) == 10
         return sorted(replies)
 
     assert run_with_cluster(main) == [[2 * number + 1, 2 * number + 2] for number in range(10)]
@@ -261,7 +263,7 @@ def test_transactions_are_not_coalesced() -> None:
 
 async def _wait_for_proposals(cluster: SocketCluster, count: int) -> None:
     """Poll until the servers have received *count* proposals: their threads signal no event."""
-    while sum(len(server.proposals()) for server in cluster.servers.values()) < count:  # noqa: ASYNC110
+    while sum(len(server.received_proposals()) for server in cluster.servers.values()) < count:  # noqa: ASYNC110
         await asyncio.sleep(0)
 
 

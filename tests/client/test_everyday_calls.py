@@ -193,7 +193,7 @@ def test_an_atomic_call_of_a_replicated_dict_is_one_request(
     for count, call in enumerate(calls, 1):
         call()
 
-        assert sum(len(server.proposals()) for server in cluster.servers.values()) == count
+        assert sum(len(server.received_proposals()) for server in cluster.servers.values()) == count
 
 
 def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:

@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 from tests.client.fake_cluster import HANG, A, SocketCluster
-from tests.client.forked import FORK_MARKS, run_in_child
+from tests.client.forked import FORKING_TEST_MARKS, run_in_child
 from typing_extensions import override
 
 from multipaxos import Value, connect
 from multipaxos.client import Client, ClosedError, NotReachableError
 from multipaxos.client.sessions.pool import SessionPool
 
-pytestmark = FORK_MARKS
+pytestmark = FORKING_TEST_MARKS
 
 
 class ParentOnlyCluster(SocketCluster):
@@ -109,7 +109,7 @@ def test_a_child_does_not_wait_for_the_threads_of_its_parent() -> None:
         servers.servers[A].scripted_replies.append(HANG)
         waiting = threading.Thread(target=lambda: value.execute("SET", "x"))
         waiting.start()
-        while not servers.servers[A].proposals():
+        while not servers.servers[A].received_proposals():
             pass
         pool = value._pool  # noqa: SLF001 - another thread holds it for a moment only
 

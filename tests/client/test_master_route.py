@@ -41,7 +41,11 @@ class Harness:
             self.clock.advance_to(started_at)
             self.store.increment("n")
             self.latencies.append(self.clock.time - started_at)
-        return [endpoint for endpoint in (A, B, C) if self.cluster.servers[endpoint].proposals()]
+        return [
+            endpoint
+            for endpoint in (A, B, C)
+            if self.cluster.servers[endpoint].received_proposals()
+        ]
 
 
 def test_commands_follow_the_master_but_status_and_stale_reads_do_not() -> None:

@@ -109,7 +109,7 @@ def test_a_call_that_gets_no_session_is_reported_as_not_sent() -> None:
         with pytest.raises(ClosedError):
             await waiting
 
-        assert cluster.servers[A].proposals() == []
+        assert cluster.servers[A].received_proposals() == []
         done.set()
         await holders
 

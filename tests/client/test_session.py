@@ -62,7 +62,9 @@ class Harness:
     def proposals(self) -> list[list[str]]:
         """Return the proposals that all servers have received."""
         return [
-            proposal for server in self.cluster.servers.values() for proposal in server.proposals()
+            proposal
+            for server in self.cluster.servers.values()
+            for proposal in server.received_proposals()
         ]
 
 
@@ -151,7 +153,10 @@ def test_retry_goes_to_the_next_server_under_the_same_id(harness: Harness, fault
 
     assert outcome == Chosen(link=1, result=True)
     assert len(list(harness.cluster.changes())) == 1
-    assert harness.cluster.servers[A].proposals() == harness.cluster.servers[B].proposals()
+    assert (
+        harness.cluster.servers[A].received_proposals()
+        == harness.cluster.servers[B].received_proposals()
+    )
 
 
 def test_a_retry_carries_the_same_link_number_as_the_first_attempt(harness: Harness) -> None:
@@ -457,8 +462,8 @@ def test_a_hung_idle_connection_is_detected_before_sending(harness: Harness) -> 
 
     harness.execute("SET", "y")
 
-    assert len(harness.cluster.servers[A].proposals()) == 1
-    assert len(harness.cluster.servers[B].proposals()) == 1
+    assert len(harness.cluster.servers[A].received_proposals()) == 1
+    assert len(harness.cluster.servers[B].received_proposals()) == 1
 
 
 def test_server_that_closed_the_connection_is_connected_again(harness: Harness) -> None:
@@ -475,7 +480,7 @@ def test_a_later_request_supersedes_one_with_an_unknown_outcome(harness: Harness
     assert isinstance(harness.execute("SET", "old"), Unknown)
     for server in harness.cluster.servers.values():
         server.scripted_replies.clear()
-    old = harness.cluster.servers[A].proposals()[0]
+    old = harness.cluster.servers[A].received_proposals()[0]
 
     harness.execute("SET", "new")
     late = ClientSession.execute(harness.session, ("GET",), deadline=harness.clock.time + 1)
@@ -548,7 +553,7 @@ def test_a_server_with_an_invalid_hello_reply_is_skipped(
     harness.cluster.servers[A].hello_reply = hello_reply
 
     assert harness.execute("SET", "x") == Chosen(link=1, result=True)
-    assert harness.cluster.servers[A].proposals() == []
+    assert harness.cluster.servers[A].received_proposals() == []
 
 
 @pytest.mark.parametrize(

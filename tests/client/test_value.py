@@ -125,7 +125,7 @@ def test_one_thread_keeps_one_client_id(cluster: SocketCluster, value: Value) ->
     for text in ("x", "y", "z"):
         value.set(text)
 
-    assert len({proposal[0] for proposal in cluster.servers[A].proposals()}) == 1
+    assert len({proposal[0] for proposal in cluster.servers[A].received_proposals()}) == 1
 
 
 def test_outcomes_without_a_result_are_errors(cluster: SocketCluster, value: Value) -> None:
@@ -264,7 +264,7 @@ def test_a_closed_value_raises(cluster: SocketCluster) -> None:
 
     with pytest.raises(ClosedError):
         value.set("x")
-    assert cluster.servers[A].proposals() == []
+    assert cluster.servers[A].received_proposals() == []
 
 
 def test_closing_makes_a_pending_request_unknown(cluster: SocketCluster) -> None:
@@ -275,7 +275,7 @@ def test_closing_makes_a_pending_request_unknown(cluster: SocketCluster) -> None
     outcomes: list[object] = []
     thread = threading.Thread(target=lambda: outcomes.append(value.execute("SET", "x")))
     thread.start()
-    while not cluster.servers[A].proposals():
+    while not cluster.servers[A].received_proposals():
         threading.Event().wait(0.001)
     value.close()
     thread.join()
@@ -343,7 +343,7 @@ def test_a_server_of_another_cluster_is_skipped(cluster: SocketCluster) -> None:
         assert value.set("x")
 
     assert ["MULTIPAXOS", "HELLO", "main", "B"] in cluster.servers[B].received
-    assert not cluster.servers[A].proposals()
+    assert not cluster.servers[A].received_proposals()
 
 
 def test_a_wrong_server_is_not_final_while_others_are_down(cluster: SocketCluster) -> None:

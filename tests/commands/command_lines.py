@@ -3,7 +3,7 @@
 from typing import Any
 
 from harness.virtual.request_paths import normalize_reply
-from harness.workloads.cost_search import prepare_command
+from harness.workloads.cost_search import decode_and_timestamp
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
 from multipaxos.machines.dictionary import Dictionary
@@ -19,6 +19,6 @@ def replies_to(*parts: str | RawCommand, machine: StateMachine | None = None) ->
     """Return the replies of an empty *machine*, by default the key-value store, to *parts*."""
     machine = machine or Dictionary()
     groups = (parse_commands(part) if isinstance(part, str) else [part] for part in parts)
-    commands = [prepare_command(raw_command) for group in groups for raw_command in group]
+    commands = [decode_and_timestamp(raw_command) for group in groups for raw_command in group]
     replies: list[Any] = normalize_reply(machine.apply_all(machine.initial(), commands)[1])
     return replies

@@ -21,7 +21,7 @@ from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import RequestID, Snapshot, Update, Updates
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Charter, Rules
-from multipaxos.machines.json_values import thaw
+from multipaxos.machines.json_values import to_json_value
 from multipaxos.machines.keyspace.quota import size_of
 from multipaxos.machines.state_machine import Failure, changes_of
 
@@ -60,7 +60,7 @@ def replay(lines: Iterable[str]) -> Iterator[str]:
         # at() sets the state machine's clock.
         machine = newest_machine.of_version(after.charter.rules.machine_version).at(after.time)  # type: ignore[union-attr]
         changes = changes_of(applied_commands(effect), snapshot.value, machine)
-        state = crc32(json.dumps(thaw(after.value), sort_keys=True).encode())
+        state = crc32(json.dumps(to_json_value(after.value), sort_keys=True).encode())
         result = result_as_json(outcome.result, machine.version)  # type: ignore[union-attr]
         observed = [after.digest, size_of(after.value), state, result, changes]
         yield f"{crc32(json.dumps(observed).encode()):08x}"

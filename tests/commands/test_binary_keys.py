@@ -34,7 +34,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.entries import ATTACHED, as_entries
 from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
 from multipaxos.machines.keyspace.quota import size_of
-from multipaxos.machines.pipelines import pack_conditional
+from multipaxos.machines.pipelines import pack_conditional_transaction
 from multipaxos.machines.texts import BASE64_PREFIX, escapes, text_of, value_from_bytes
 from multipaxos.machines.versions.conversions import VERSION_SWITCHED
 from multipaxos.runtime.node.change_log import is_watched
@@ -122,7 +122,7 @@ def test_the_switch_from_version_3_encodes_only_strings_with_the_base64_prefix()
 @pytest.mark.slow
 def test_reading_a_value_in_the_old_escaped_encoding_costs_more() -> None:
     """Unescaping is so slow that a short transaction could stall all servers."""
-    reads = pack_conditional([], [("STRLEN", "k")] * 31)
+    reads = pack_conditional_transaction([], [("STRLEN", "k")] * 31)
 
     for value, is_refused in (("é", False), (escapes.text_of(b"\xff"), True)):
         _, result = find_machine("dictionary").of_version(8).apply(Map(k=value * 100_000), reads)

@@ -14,13 +14,13 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.applying import apply_within_quota
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.quota import measure_state
-from multipaxos.machines.pipelines import pack, pack_transaction
+from multipaxos.machines.pipelines import pack_pipeline, pack_transaction
 from multipaxos.machines.requests import POPPED_RESULT_BYTES_MAX, must_remember_in_full
 from multipaxos.machines.state_machine import Command, Failure, State
 
 MACHINE = PipelinedMachine(Dictionary())  # Also applies several commands packed into one request.
 PUBLISH = ("PUBLISH", "news", "x")
-READ_ALL_KEYS = pack(
+READ_ALL_KEYS = pack_pipeline(
     [
         ("LRANGE", "q", "0", "-1"),
         ("LRANGE", "to", "0", "-1"),
@@ -87,7 +87,7 @@ def test_an_invalid_timeout_or_channel_is_refused(command: Command, error: str) 
     [
         (PUBLISH, 6, 1),
         (PUBLISH, 5, 0),
-        (pack([PUBLISH, ("PUBLISH", "+slave", "x"), PUBLISH], reads=False), 6, 2),
+        (pack_pipeline([PUBLISH, ("PUBLISH", "+slave", "x"), PUBLISH], reads=False), 6, 2),
         # *watched* has the value that each key must have; None means that the key must not exist.
         (pack_transaction(watched={"k": None}, commands=[PUBLISH]), 6, 1),
         (pack_transaction(watched={"k": "other"}, commands=[PUBLISH]), 6, 0),

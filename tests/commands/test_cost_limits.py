@@ -3,7 +3,7 @@ Tests the cost limit, which applies only to writes, and the memory limits of all
 
 A command's cost is a deterministic estimate of its running time. Reads above ``QUICK_COST_MAX``
 must not block the event loop. A workload template is a command line in which ``N`` stands for the
-collection size. ``pack_conditional`` builds a transaction. ``Cluster`` runs servers in virtual
+collection size. ``pack_conditional_transaction`` builds a transaction. ``Cluster`` runs servers in virtual
 time, and a client's ``ask`` sends a command and returns the reply.
 """
 
@@ -17,7 +17,7 @@ from harness.allocations import start_tracing
 from harness.virtual.cluster import Cluster
 from harness.virtual.proxy import ProxyHarness
 from harness.workloads import large_workloads
-from harness.workloads.cost_search import MACHINE, prepare_command
+from harness.workloads.cost_search import MACHINE, decode_and_timestamp
 from harness.workloads.large_workloads import expand_template, setup_commands_for_key
 
 from multipaxos.machines import keyed_machine
@@ -29,11 +29,11 @@ from multipaxos.machines.keyspace import cost
 from multipaxos.machines.keyspace.cost import COMMAND_MEMORY_BYTES_MAX, REQUEST_COST_MAX, TOO_COSTLY
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.quota import SizedState, measure_state
-from multipaxos.machines.pipelines import pack_conditional
+from multipaxos.machines.pipelines import pack_conditional_transaction
 from multipaxos.machines.script_keyspace import WRITE_COST
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.runtime.node import admission, costly_reads
-from multipaxos.system.memory import READ_FRACTION
+from multipaxos.system.memory import READ_MEMORY_FRACTION
 
 pytestmark = pytest.mark.no_coverage
 
@@ -51,11 +51,13 @@ def populated_state() -> SizedState:
         for raw_command in setup_commands_for_key(key, COLLECTION_SIZE)
     ]
     commands += (expand_template(line, COLLECTION_SIZE) for line in large_workloads.SMALL_KEY_SETUP)
-    return measure_state(MACHINE.apply_all(MACHINE.initial(), map(prepare_command, commands))[0])
+    return measure_state(
+        MACHINE.apply_all(MACHINE.initial(), map(decode_and_timestamp, commands))[0]
+    )
 
 
 def command_from_template(line: str, number: int = 0) -> Command:
-    return prepare_command(expand_template(line, COLLECTION_SIZE, number))
+    return decode_and_timestamp(expand_template(line, COLLECTION_SIZE, number))
 
 
 def run_commands(*commands: Command) -> Keyspace:
@@ -95,7 +97,9 @@ def test_a_command_on_a_large_collection_stays_within_the_limits(
         keyspace = run_commands(command_from_template(line))
         is_read = COMMANDS[line.split()[0]].is_read
         cost_max = inf if is_read else REQUEST_COST_MAX
-        bytes_max = READ_FRACTION * SERVER_MEMORY_BYTES if is_read else COMMAND_MEMORY_BYTES_MAX
+        bytes_max = (
+            READ_MEMORY_FRACTION * SERVER_MEMORY_BYTES if is_read else COMMAND_MEMORY_BYTES_MAX
+        )
 
         assert keyspace.total_cost * size / COLLECTION_SIZE <= cost_max, line
         assert keyspace.memory_bytes * size / COLLECTION_SIZE <= bytes_max, line
@@ -117,7 +121,9 @@ def test_the_cost_limit_does_not_depend_on_the_size_of_a_transaction() -> None:
     """Version 8 of the state machine refused this transaction, unless its key was long."""
     commands = [("ZINCRBY", "z", str(number), f"{number * 7919 % 3001}") for number in range(3000)]
 
-    _, result = PipelinedMachine(MACHINE).apply(MACHINE.initial(), pack_conditional([], commands))
+    _, result = PipelinedMachine(MACHINE).apply(
+        MACHINE.initial(), pack_conditional_transaction([], commands)
+    )
 
     assert isinstance(result, tuple)
     assert len(result) == len(commands)
@@ -128,7 +134,11 @@ def test_a_write_over_the_cost_limit_changes_nothing(
     is_alone: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     union_command = command_from_template("ZUNIONSTORE other 2 z s")
-    request = union_command if is_alone else pack_conditional([], [("INCR", "n"), union_command])
+    request = (
+        union_command
+        if is_alone
+        else pack_conditional_transaction([], [("INCR", "n"), union_command])
+    )
     command_cost = run_commands(union_command).total_cost
     outcomes = []
     for cost_max in (command_cost, command_cost - 1):

@@ -19,9 +19,9 @@ from harness.workloads.cost_search import (
     SMALL_SCALE,
     MeasuredCost,
     costliest_cases,
+    decode_and_timestamp,
     measure_cost,
     populated_state,
-    prepare_command,
     repeating_requests,
     sample_costs,
 )
@@ -33,7 +33,7 @@ from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace import cost as cost_model
 from multipaxos.machines.keyspace import legacy_cost_limits
-from multipaxos.machines.pipelines import pack_conditional
+from multipaxos.machines.pipelines import pack_conditional_transaction
 from multipaxos.machines.state_machine import Command, Failure
 
 FREE_CALLS_PER_ARGUMENT = 100
@@ -163,8 +163,8 @@ def padded_transaction(*templates: str) -> Command:
         for template in templates
     )
     padding = ("EXISTS", *["x" * 4096] * 100)
-    return pack_conditional(
-        [], [padding, *(prepare_command((*line.encode().split(),)) for line in lines)]
+    return pack_conditional_transaction(
+        [], [padding, *(decode_and_timestamp((*line.encode().split(),)) for line in lines)]
     )
 
 
@@ -231,7 +231,9 @@ def test_version_6_charges_no_cost_for_copies(monkeypatch: pytest.MonkeyPatch) -
 @pytest.mark.parametrize("byte", [b"x", b"\xff"])
 def test_the_largest_element_can_be_moved_next_to_another(byte: bytes) -> None:
     """No cost limit may leave an element stuck in its queue."""
-    pushes = (prepare_command((b"RPUSH", key, byte * ELEMENT_BYTES_MAX)) for key in (b"a", b"b"))
+    pushes = (
+        decode_and_timestamp((b"RPUSH", key, byte * ELEMENT_BYTES_MAX)) for key in (b"a", b"b")
+    )
     keyspace = MACHINE.keyspace_of(MACHINE.apply_all(MACHINE.initial(), pushes)[0])
 
     assert isinstance(running.run_request(MACHINE, keyspace, ("RPOPLPUSH", "a", "b")), str)

@@ -4,7 +4,7 @@ Redis databases 0 to 15: selection, scripts, expiry, the quota, upgrades and sto
 ``Dictionary`` is the state machine that executes Redis commands. It has had several databases since
 version 7. Pages are the nodes of the tree that stores a collection.
 
-``set_rules`` presets the cluster's state and replicated settings. ``TIE``, ``MFILL`` and ``MPTTL``
+``restart_with_settings`` presets the cluster's state and replicated settings. ``TIE``, ``MFILL`` and ``MPTTL``
 are our own commands; ``TIE key lease value`` makes a key with that value expire with another key.
 """
 
@@ -31,7 +31,12 @@ from multipaxos.machines.keyspace.flat_view import (
     flatten_databases,
 )
 from multipaxos.machines.keyspace.quota import MIB, measure_state, size_of
-from multipaxos.machines.pipelines import expect, expect_value, pack, pack_conditional
+from multipaxos.machines.pipelines import (
+    expect,
+    expect_value,
+    pack_conditional_transaction,
+    pack_pipeline,
+)
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.versions.conversions import has_outdated_encoding
 from multipaxos.runtime.node import change_log
@@ -61,7 +66,7 @@ def send_pipeline(client: Client, commands: str) -> list[Any]:
     return client.ask_all(*(line.split() for line in commands.split(";")))
 
 
-def converged_state(cluster: Cluster) -> Any:
+def wait_for_converged_state(cluster: Cluster) -> Any:
     """Return the state, once all servers have it."""
     cluster.run(1)
     first, *others = (server.replica.snapshot for server in cluster.servers.values())
@@ -112,7 +117,9 @@ def test_a_key_is_watched_in_the_database_of_its_watch(
 
 
 def test_transaction_conditions_apply_to_the_selected_database(cluster: Cluster) -> None:
-    request = pack_conditional([expect_value("k", "1"), expect(("GET", "k"), "1")], [("INCR", "k")])
+    request = pack_conditional_transaction(
+        [expect_value("k", "1"), expect(("GET", "k"), "1")], [("INCR", "k")]
+    )
     connect_to_database(cluster, 1).ask("SET", "k", 1)
 
     assert [connect_to_database(cluster, number).ask(*request) for number in (2, 1)] == [None, [2]]
@@ -128,7 +135,7 @@ def test_a_blocked_client_pops_only_from_its_database(cluster: Cluster) -> None:
     assert waiter.read() == ["OK"]
     other.ask("MOVE", "q", 1)
 
-    assert (converged_state(cluster), waiter.read()[-1]) == (None, ["q", "job"])
+    assert (wait_for_converged_state(cluster), waiter.read()[-1]) == (None, ["q", "job"])
 
 
 def test_last_id_lookup_and_push_back_use_the_database_of_the_blocked_client(
@@ -197,7 +204,7 @@ def test_a_scripts_writes_are_merged_only_within_a_database(
 
     client.eval("for n = 1, 6 do redis.call('select', n % 3) redis.call('rpush', 'q', n) end")
 
-    assert entry_count(converged_state(cluster)) == 4
+    assert entry_count(wait_for_converged_state(cluster)) == 4
     assert client.ask("LRANGE", "q", 0, -1) == ["1", "4"]
 
 
@@ -217,7 +224,7 @@ def test_expired_keys_and_deleted_pages_are_freed_without_further_writes(
     replies = send_pipeline(client, "COPY tied tied DB 4; DEL list; SELECT 4; PTTL tied")
 
     assert 0 < replies[-1] <= 300
-    assert converged_state(cluster) is None
+    assert wait_for_converged_state(cluster) is None
 
 
 def test_flushdb_leaves_the_expiries_and_locks_of_other_databases(cluster: Cluster) -> None:
@@ -237,17 +244,17 @@ def test_flushdb_leaves_the_expiries_and_locks_of_other_databases(cluster: Clust
 
     assert ["lost" in client.ask("GET", "lock") for client in clients] == [True, True, False]
     assert replica.expiring_keys == {0: 1, 1: 1, 2: 2, 3: 1}
-    assert converged_state(cluster) is None
+    assert wait_for_converged_state(cluster) is None
 
 
 def test_databases_share_the_quota_and_its_reserve() -> None:
     """A full cache stops producers in other databases. Consumers may exceed the quota a little."""
     cluster = Cluster(has_master=False, uids="A")
-    cluster.set_rules(quota_mib=1)
+    cluster.restart_with_settings(quota_mib=1)
     cache = connect_to_database(cluster, 1)
     queue = connect_to_database(cluster, 2)
     send_pipeline(queue, "RPUSH q a b")
-    cache.ask("SET", "full", "x" * (MIB - size_of(converged_state(cluster)) - 132))
+    cache.ask("SET", "full", "x" * (MIB - size_of(wait_for_converged_state(cluster)) - 132))
 
     assert queue.ask("RPUSH", "q", "c").startswith("-OOM")
     assert send_pipeline(queue, "RPOPLPUSH q taken; MOVE q 3") == ["b", 1]
@@ -291,8 +298,8 @@ def test_there_is_only_database_0_until_the_upgrade_is_finished() -> None:
 
     refusals = replies[1], replies[2], replies[5], client.eval("redis.call('select', 1)")
     assert all("'multipaxos upgrade finish'" in refusal for refusal in refusals)
-    assert (replies[-1][:10], converged_state(cluster)) == ("-EXECABORT", Map(k="1"))
-    assert (client.ask("FLUSHALL"), converged_state(cluster)) == ("OK", None)
+    assert (replies[-1][:10], wait_for_converged_state(cluster)) == ("-EXECABORT", Map(k="1"))
+    assert (client.ask("FLUSHALL"), wait_for_converged_state(cluster)) == ("OK", None)
 
 
 def test_only_later_keys_expire_after_a_flush_in_version_6() -> None:
@@ -304,14 +311,14 @@ def test_only_later_keys_expire_after_a_flush_in_version_6() -> None:
     send_pipeline(client, "MULTI; FLUSHALL; SET old 2; SET new 1 PX 100; EXEC")
     cluster.run(0.5)
 
-    assert converged_state(cluster) == Map(old="2")
+    assert wait_for_converged_state(cluster) == Map(old="2")
 
 
 @pytest.mark.parametrize("version", [6, 7])
 def test_a_server_without_state_answers_select_only_once_it_knows_the_version(version: int) -> None:
     """Without the version, the server cannot know whether commands may carry a database."""
     cluster = Cluster(has_master=False, version=version)
-    cluster.set_rules(Map(k="1"))
+    cluster.restart_with_settings(Map(k="1"))
     cluster.restart("C", None)  # With an empty disk.
 
     replies = send_pipeline(cluster.connect("C"), "MULTI; SELECT 1; DEL k; EXEC")
@@ -320,7 +327,7 @@ def test_a_server_without_state_answers_select_only_once_it_knows_the_version(ve
         assert replies[-1] == ["OK", 0]
     else:
         assert "upgrade finish" in replies[1]
-    assert converged_state(cluster) == Map(k="1")
+    assert wait_for_converged_state(cluster) == Map(k="1")
 
 
 def test_a_server_that_missed_the_upgrade_catches_up_instead_of_refusing_select() -> None:
@@ -360,7 +367,7 @@ def test_the_named_keys_and_their_pages_are_all_that_must_be_saved() -> None:
     machine = PipelinedMachine(Dictionary())
     before = measure_state(Map())
     for _ in range(300):
-        request = pack([random_write(rng) for _ in range(rng.randint(1, 4))], reads=False)
+        request = pack_pipeline([random_write(rng) for _ in range(rng.randint(1, 4))], reads=False)
 
         after, _, _, _ = apply_within_quota(
             quota_mib=0, machine=machine, before=before, command=request, time=0

@@ -6,7 +6,7 @@ from multipaxos.machines.execution.arguments import bind_to_database
 from multipaxos.machines.execution.pipelined import request_cost_limit
 from multipaxos.machines.keyspace.cost import REQUEST_COST_MAX
 from multipaxos.machines.keyspace.legacy_cost_limits import COMMAND_COST_MAX
-from multipaxos.machines.pipelines import pack, pack_transaction
+from multipaxos.machines.pipelines import pack_pipeline, pack_transaction
 
 MACHINE = find_machine("dictionary")
 
@@ -33,7 +33,7 @@ def test_a_transaction_compares_a_watched_key_in_its_own_database():
 
 
 def test_the_limit_on_the_cost_of_a_short_pipeline_is_higher_since_version_9():
-    pipeline = pack([("INCR", "key")], reads=False)
+    pipeline = pack_pipeline([("INCR", "key")], reads=False)
 
     assert request_cost_limit(MACHINE.of_version(8), pipeline) == COMMAND_COST_MAX
     assert request_cost_limit(MACHINE.of_version(9), pipeline) == REQUEST_COST_MAX

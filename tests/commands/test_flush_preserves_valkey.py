@@ -14,8 +14,8 @@ from immutables import Map
 from tests.commands.test_databases import (
     HELD_LOCK_VALUE,
     connect_to_database,
-    converged_state,
     send_pipeline,
+    wait_for_converged_state,
 )
 
 from multipaxos.machines.dictionary import Dictionary
@@ -23,7 +23,7 @@ from multipaxos.machines.execution.applying import apply_within_quota
 from multipaxos.machines.execution.flushes import flush_changes
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.quota import measure_state
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.valkey.stored_format import LogHead, encode_head
 
 LOG_HEAD = encode_head(LogHead()).decode()
@@ -48,7 +48,7 @@ def test_flush_preserves_the_keys_of_a_stored_valkey(flush: str, database: int) 
 
     assert sorted(client.ask("KEYS", "*")) == [*VALKEY_KEYS]
     assert client.ask("MGET", *VALKEY_KEYS) == [*VALKEY_KEYS.values()]
-    converged_state(cluster)
+    wait_for_converged_state(cluster)
 
 
 @pytest.mark.parametrize("flush", FLUSHES)
@@ -104,7 +104,7 @@ def test_incremental_key_index_equals_a_rebuilt_one_after_any_write() -> None:
             *(("RPUSH", key, "a"), ("RENAME", key, other), ("MOVE", key, "1"), ("FLUSHDB",)),
             *(("SUNIONSTORE", key, other), ("SADD", other, "a"), ("SORT", other, "STORE", key)),
         ]
-        request = pack(rng.sample(commands, 2), reads=False)
+        request = pack_pipeline(rng.sample(commands, 2), reads=False)
 
         sized_state, *_ = apply_within_quota(
             quota_mib=0, machine=machine, before=sized_state, command=request, time=time

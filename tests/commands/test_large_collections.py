@@ -30,7 +30,7 @@ from multipaxos.machines import find_machine
 from multipaxos.machines.collections.data_types import Hash, List, Set, SortedSet
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.applying import apply_within_quota
-from multipaxos.machines.json_values import thaw
+from multipaxos.machines.json_values import to_json_value
 from multipaxos.machines.keyspace import legacy_cost_limits
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.keyspace import WRONG_TYPE, Keyspace
@@ -236,7 +236,7 @@ def test_a_state_over_its_quota_allows_removals_but_no_additions() -> None:
 
 def cluster_with_state(state: Entries) -> Cluster:
     cluster = Cluster()
-    cluster.set_rules(state)
+    cluster.restart_with_settings(state)
     return cluster
 
 
@@ -339,7 +339,7 @@ def test_a_catch_up_sends_a_collection_in_small_chunks() -> None:
     while not is_last:
         assert outgoing.prepare(number)
         chunk, is_last = outgoing.chunk(number) or (Snapshot(), True)
-        assert len(to_json(thaw(chunk.value))) < 100_000
+        assert len(to_json(to_json_value(chunk.value))) < 100_000
         received = received.update(chunk.value)
         number += 1
 
@@ -376,7 +376,7 @@ def test_a_backup_reports_a_collection_as_one_entry() -> None:
 def test_collection_commands_are_refused_until_the_version_switch(version: int) -> None:
     cluster = Cluster()
     cluster.cut_off = {"C"}
-    cluster.set_rules(machine_version=version)
+    cluster.restart_with_settings(machine_version=version)
     client = cluster.connect()
     push = ["LPUSH", "a", "1"]
 

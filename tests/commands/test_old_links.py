@@ -4,7 +4,7 @@ Links recorded by old releases replay with the same results, and old chains can 
 ``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
 version must never change its behavior. ``Register`` is the variant that also has a value without a
 key. ``SecondDictionary`` and ``ThirdDictionary`` are versions 2 and 3, and ``RELEASE`` is the
-newest version. A machine's ``forms`` declare the syntax of its commands. ``set_rules`` presets a
+newest version. A machine's ``forms`` declare the syntax of its commands. ``restart_with_settings`` presets a
 cluster's replicated settings.
 """
 
@@ -65,7 +65,7 @@ def test_the_upgrade_to_version_4_encodes_binary_values_in_base64(data: bytes) -
 def test_a_chain_switches_versions_only_when_every_member_has_answered() -> None:
     cluster = Cluster()
     cluster.cut_off = {"C"}
-    cluster.set_rules(machine_version=3)
+    cluster.restart_with_settings(machine_version=3)
     client = cluster.connect()
     client.ask("SET", "a", "\0")
     assert client.ask("COPY", "a", "b") == "-ERR unknown command 'COPY'"

@@ -19,7 +19,7 @@ from immutables import Map
 from multipaxos.machines.collections import data_types, tree
 from multipaxos.machines.collections.data_types import Hash, List, Set, SortedSet
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.json_values import freeze, thaw
+from multipaxos.machines.json_values import freeze, to_json_value
 from multipaxos.machines.keyspace import page_store
 from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING
 from multipaxos.machines.keyspace.entries import Entries
@@ -249,7 +249,7 @@ def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
         assert_no_page_is_leaked(state)
         if step % 20 == 0:
             # Convert to JSON data and back, as saving and loading do.
-            saved = freeze(thaw(state))
+            saved = freeze(to_json_value(state))
             assert (saved, size_of(saved)) == (state, size)
 
     state, _ = Dictionary().apply(state, ("DEL", *"abcd"))

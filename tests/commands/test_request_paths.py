@@ -8,7 +8,7 @@ random from their declarations, which are checked too.
 ``Dictionary`` is the state machine that executes Redis commands. ``Register`` is the variant that
 also has a value without a key. ``dated`` adds the time of day to a command, and ``tally()`` returns
 a snapshot's state with its tracked size. An entry is a string, or a tuple of the string and its
-expiry. An ``ATTACHED`` entry carries a lease key or a version stamp instead, and ``HIDDEN_EXPIRY``
+expiry. An ``ATTACHED`` entry carries a lease key or a version stamp instead, and ``HIDDEN_ENTRY_EXPIRY``
 marks internal entries.
 """
 
@@ -54,7 +54,7 @@ from multipaxos.machines.keyspace.databases import (
 )
 from multipaxos.machines.keyspace.entries import ATTACHED, SECOND, as_entries
 from multipaxos.machines.keyspace.flat_view import flatten_databases
-from multipaxos.machines.keyspace.pages import HIDDEN_EXPIRY, OTHER_DATABASES_KEY
+from multipaxos.machines.keyspace.pages import HIDDEN_ENTRY_EXPIRY, OTHER_DATABASES_KEY
 from multipaxos.machines.keyspace.quota import (
     ENTRY_BYTES,
     MIB,
@@ -110,7 +110,7 @@ def start_nearly_full_store(monkeypatch: pytest.MonkeyPatch, start_time_ms: int)
     seconds = store.cluster.reactor.seconds
 
     def time_ns() -> int:
-        elapsed_ms = round(1000 * (seconds() - started_at - store.seconds_ago))
+        elapsed_ms = round(1000 * (seconds() - started_at - store.clock_set_back_seconds))
         return int(start_time_ms + elapsed_ms) * 10**6
 
     monkeypatch.setattr(time, "time_ns", time_ns)
@@ -321,7 +321,7 @@ def test_a_slow_script_extends_no_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
         return {
             entry[1]
             for entry in entries
-            if isinstance(entry, tuple) and entry[1] not in (HIDDEN_EXPIRY, ATTACHED)
+            if isinstance(entry, tuple) and entry[1] not in (HIDDEN_ENTRY_EXPIRY, ATTACHED)
         }
 
     for name in [*COMMANDS_WITHOUT_TTL] * 3:

@@ -16,7 +16,7 @@ from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT, VALUE_LIMIT_DEFAULT
@@ -116,5 +116,5 @@ def test_the_injected_limit_is_not_a_key_and_is_removed_for_older_versions() -> 
     assert machine.bounded(limited, 9) == machine.dated(limited, 1) == limited != command
     assert machine.keys(machine.bounded(("PAD", "1", "a"), 9)) == ("a",)
     assert downgrade_command(machine_v4, limited) == command
-    pipeline = pack([limited], reads=False)
-    assert downgrade_command(machine_v4, pipeline) == pack([command], reads=False)
+    pipeline = pack_pipeline([limited], reads=False)
+    assert downgrade_command(machine_v4, pipeline) == pack_pipeline([command], reads=False)

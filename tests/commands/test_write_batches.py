@@ -18,7 +18,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyed_machine import BATCHABLE_COMMANDS
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.pipelines import pack_conditional
+from multipaxos.machines.pipelines import pack_conditional_transaction
 from multipaxos.machines.state_machine import Command, Failure
 
 __all__ = ["small_pages"]
@@ -87,7 +87,7 @@ def test_a_long_transaction_on_one_key_stores_each_page_once(
 
     monkeypatch.setattr(Keyspace, "put_page", record_page)
 
-    transaction = pack_conditional(conditions=[], commands=commands)
+    transaction = pack_conditional_transaction(conditions=[], commands=commands)
     PipelinedMachine(MACHINE).apply(Map(), transaction)
 
     assert len(stored) < 20

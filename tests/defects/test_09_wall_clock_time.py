@@ -17,7 +17,7 @@ from typing_extensions import override
 from composable_paxos import Prepare, ProposalID
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.clock import SimulatedClock
-from multipaxos.loop.timers import BootTimeClock, use_boot_time
+from multipaxos.loop.timers import BootTimeClock, use_monotonic_clock
 from multipaxos.system.clock import boot_seconds
 
 
@@ -51,7 +51,7 @@ def test_a_real_reactor_counts_boot_time() -> None:
     boot = [500.0]
     fired: list[float] = []
     reactor = IdleReactor()
-    use_boot_time(reactor, lambda: boot[0])
+    use_monotonic_clock(reactor, lambda: boot[0])
     clock = BootTimeClock(reactor, seconds=lambda: boot[0])
     clock.call_at(clock.seconds() + 10.0, lambda _: fired.append(boot[0]), "lease")
 

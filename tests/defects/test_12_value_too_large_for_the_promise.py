@@ -3,14 +3,14 @@ Defect 12 of the original: a value that fit an Accept, but not a Promise, stalle
 
 "The original" is the example program of "Understanding Paxos", on which this project is based.
 ``Founding`` is link 0, which lists the initial members. An ``Update`` is a client's request,
-``bid`` identifies an election, and ``from_a`` wraps a message in an envelope from server A.
+``bid`` identifies an election, and ``envelope_from_a`` wraps a message in an envelope from server A.
 """
 
 from typing import Any
 
 import pytest
 from tests.defects.support import SNAPSHOT_CATCH_UP, RecordingCluster
-from tests.runtime.fake_sockets import MessengerHarness, from_a
+from tests.runtime.fake_sockets import MessengerHarness, envelope_from_a
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, Prepare, Promise, ProposalID
@@ -143,10 +143,12 @@ def test_no_message_is_truncated(size: int) -> None:
     """The original truncated what it received at 8192 bytes."""
     server = MessengerHarness()
     empty = len(
-        encode_envelope(from_a(CatchUp(founding=BOOTSTRAP_LINK, snapshot=Snapshot(value=""))))
+        encode_envelope(
+            envelope_from_a(CatchUp(founding=BOOTSTRAP_LINK, snapshot=Snapshot(value="")))
+        )
     )
     snapshot = Snapshot(value="x" * (size - empty))
-    envelope = from_a(CatchUp(founding=BOOTSTRAP_LINK, snapshot=snapshot))
+    envelope = envelope_from_a(CatchUp(founding=BOOTSTRAP_LINK, snapshot=snapshot))
 
     server.messenger.send(envelope)
 

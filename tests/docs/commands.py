@@ -78,7 +78,7 @@ def multipaxos_arguments(command: str) -> list[str] | None:
             return None
 
 
-def check_command(command: str) -> None:
+def assert_valid_command_line(command: str) -> None:
     """Assert that *command* is valid for our command line parser, without running it."""
     if command == "echo $?" or KILL.fullmatch(command) or REMOVE.fullmatch(command):
         return
@@ -116,7 +116,7 @@ def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
         case [str(pip), "install", str(requirement)] if Path(pip).name == "pip":
             check_requirement(requirement)
         case [".venv/bin/multipaxos" | "multipaxos" | "/opt/patroni/bin/multipaxos", *_]:
-            check_command(command.removeprefix("/opt/patroni/bin/"))
+            assert_valid_command_line(command.removeprefix("/opt/patroni/bin/"))
         case ["/opt/patroni/bin/patroni" | "/opt/patroni/bin/patronictl", *_]:
             pass  # tests/live runs them.
         case [".venv/bin/python", "-m", str(module), *_]:

@@ -28,13 +28,13 @@ from tests.docs.hook_order import hook_order
 from tests.runtime.monitored_server import MonitoredServer
 
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.messages import SHARED_MESSAGES
+from multipaxos.chain.messages import CORE_MESSAGES
 from multipaxos.chain.settings import Settings
 from multipaxos.cli import main
 from multipaxos.cli.framework.parameters import RenamedOption
 from multipaxos.composition import (
     INDISPENSABLE,
-    MASTER_ONLY,
+    MASTER_ONLY_STRATEGIES,
     OPT_IN,
     STRATEGIES,
     TIMERS,
@@ -356,7 +356,7 @@ def strategies() -> str:
                 _when_enabled(name),
                 _code_list(list(timers_of(mixin))),
                 _code_list(
-                    [kind.__name__ for kind in messages_of(mixin) if kind not in SHARED_MESSAGES]
+                    [kind.__name__ for kind in messages_of(mixin) if kind not in CORE_MESSAGES]
                 ),
             )
             for name, mixin in STRATEGIES.items()
@@ -369,7 +369,7 @@ def _when_enabled(name: str) -> str:
         return "on request"
     if name in INDISPENSABLE:
         return "always"
-    return "with a master" if name in MASTER_ONLY else "by default"
+    return "with a master" if name in MASTER_ONLY_STRATEGIES else "by default"
 
 
 _MAIN_HOOKS = (

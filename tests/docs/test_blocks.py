@@ -22,7 +22,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from tests.docs.commands import check_command, check_shell, run_in_process
+from tests.docs.commands import assert_valid_command_line, check_shell, run_in_process
 from tests.docs.documents import (
     ROOT,
     Block,
@@ -171,7 +171,7 @@ def check_procedure(block: Block, _directory: Path) -> None:
         pasted = re.sub(r"(?m)^\$ ", "", block.text)
         subprocess.run([bash, "-n", "-c", pasted], check=True)
     for command in re.findall(r" (multipaxos [\w -]+)", block.text):
-        check_command(command)
+        assert_valid_command_line(command)
 
 
 def checked_by_another_test(_block: Block, _directory: Path) -> None:
@@ -221,7 +221,9 @@ def check_unit(block: Block, _directory: Path) -> None:
     """Check that the command in a systemd override parses. tools/hosts installs the override."""
     section, cleared, command = block.text.splitlines()
     assert (section, cleared) == ("[Service]", "ExecStart=")
-    check_command(command.removeprefix("ExecStart=/opt/multipaxos/.venv/bin/").replace("%i", "A"))
+    assert_valid_command_line(
+        command.removeprefix("ExecStart=/opt/multipaxos/.venv/bin/").replace("%i", "A")
+    )
 
 
 def check_shell_block(block: Block, _directory: Path) -> None:
@@ -234,7 +236,7 @@ def check_command_lines(block: Block) -> None:
     commands = [line for line in block.text.splitlines() if line.startswith("$ ")]
     assert commands, "a console block has lines that begin with $"
     for line in commands:
-        check_command(line.removeprefix("$ "))
+        assert_valid_command_line(line.removeprefix("$ "))
 
 
 CHECKS: dict[str, Callable[[Block, Path], None]] = {

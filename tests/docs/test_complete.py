@@ -16,7 +16,7 @@ from random import Random
 
 import pytest
 from harness.virtual.users import ServerWithUsers
-from tests.docs.commands import SUBCOMMANDS, WRAPPER_SCRIPTS, check_command
+from tests.docs.commands import SUBCOMMANDS, WRAPPER_SCRIPTS, assert_valid_command_line
 from tests.docs.documents import LOCAL_LAB_URL, ROOT, documents, prose_lines, read, section
 from tests.docs.tables import table_rows
 from tests.docs.traces import TRACE_PAGE, documented_kinds, documented_reasons
@@ -25,10 +25,16 @@ from tests.docs.wire import link_examples, message_examples
 from composable_paxos import LOWEST
 from multipaxos.chain.events import Reason
 from multipaxos.chain.links import DurableState
-from multipaxos.chain.messages import SHARED_MESSAGES
+from multipaxos.chain.messages import CORE_MESSAGES
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
-from multipaxos.composition import MASTER_ONLY, NOT_PLAIN, OPT_IN, compose, strategy_names
+from multipaxos.composition import (
+    MASTER_ONLY_STRATEGIES,
+    NON_TEXTBOOK_STRATEGIES,
+    OPT_IN,
+    compose,
+    strategy_names,
+)
 from multipaxos.configuration.config import ConfigError, read_config
 from multipaxos.configuration.limits import HISTORY_MAX, TABLES
 from multipaxos.front_end.commands.actions import CommandConfig, ConnectionState
@@ -146,7 +152,7 @@ def test_every_shared_message_has_a_valid_example() -> None:
         assert json.loads(codec.encode_envelope(envelope)) == json.loads(text)
         documented.add(type(envelope.message).__name__)
 
-    assert documented >= {kind.__name__ for kind in SHARED_MESSAGES}
+    assert documented >= {kind.__name__ for kind in CORE_MESSAGES}
 
 
 def test_every_link_has_a_valid_example() -> None:
@@ -257,7 +263,10 @@ def test_every_scenario_has_a_topic() -> None:
 def test_the_reading_order_leaves_nothing_out() -> None:
     page = read("docs/reading-the-code.md")
     # The modules of optional strategies need not be listed.
-    by_strategy = {f"{name.replace('-', '_')}.py" for name in NOT_PLAIN + OPT_IN + MASTER_ONLY}
+    by_strategy = {
+        f"{name.replace('-', '_')}.py"
+        for name in NON_TEXTBOOK_STRATEGIES + OPT_IN + MASTER_ONLY_STRATEGIES
+    }
     product = ROOT / "src/multipaxos"
     packages = [path.parent for path in product.glob("instruments/*/__init__.py")]
     algorithm = [product / name for name in ("chain", "machines", "speed", "strategies")]
@@ -348,4 +357,4 @@ def test_commands_in_the_prose_are_valid(document: str) -> None:
             if len(arguments) == 2 and arguments[0] == "multipaxos":
                 assert arguments[1] in {*SUBCOMMANDS, "--version"}, code
             elif len(arguments) > 1 and not has_placeholders:
-                check_command(code)
+                assert_valid_command_line(code)

@@ -14,7 +14,7 @@ from tests.docs.documents import LOCAL_LAB_URL, documents, read
 from tests.docs.tables import table_rows
 
 from multipaxos.instruments.cli.options import DEFAULT_LAB_PORT
-from multipaxos.instruments.diagram.index import TRIGGER_KINDS
+from multipaxos.instruments.diagram.index import STEP_START_EVENT_KINDS
 from multipaxos.instruments.lab import Simulation, run_json
 from multipaxos.instruments.lab.gallery import scenarios
 from multipaxos.instruments.lab.run_json import RunJson, script_run_to_json
@@ -118,7 +118,7 @@ def test_a_url_opens_its_run_after_a_complete_significant_step() -> None:
     for name, position in links:
         kinds = [event["kind"] for event in events[name]]
         before = takewhile(lambda kind: kind != "delivered", reversed(kinds[: int(position)]))
-        after = takewhile(lambda kind: kind not in TRIGGER_KINDS, kinds[int(position) :])
+        after = takewhile(lambda kind: kind not in STEP_START_EVENT_KINDS, kinds[int(position) :])
 
         assert SIGNIFICANT_EVENT_KINDS & set(before), (name, position)
         assert set(after) <= {"sent", "dropped", "timer set", "timer cancelled"}, (name, position)

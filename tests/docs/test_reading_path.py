@@ -14,14 +14,14 @@ import pytest
 from tests.docs.documents import read
 from tests.docs.tables import table_rows
 
-from multipaxos.composition import NOT_PLAIN
+from multipaxos.composition import NON_TEXTBOOK_STRATEGIES
 from multipaxos.instruments.simulation.nemesis.slow_apply import SimulatedApplyThread
 from multipaxos.instruments.simulation.stage import Stage
 
 
 def test_a_write_calls_each_function_and_they_have_about_500_lines() -> None:
     stage = Stage()
-    stage.perform(f"without {' '.join(NOT_PLAIN)}")
+    stage.perform(f"without {' '.join(NON_TEXTBOOK_STRATEGIES)}")
     stage.begin()
     for server in stage.cluster.live():
         # A real server has an apply thread, and therefore applies a link before it learns it.

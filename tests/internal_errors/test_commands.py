@@ -41,7 +41,11 @@ from multipaxos.machines.execution.applying import apply_within_quota
 from multipaxos.machines.execution.arguments import decode_command
 from multipaxos.machines.internal_errors import INTERNAL_ERROR, INTERNAL_ERROR_TEXT, reraise_bugs
 from multipaxos.machines.keyed_machine import COMMANDS
-from multipaxos.machines.pipelines import pack, pack_conditional, pack_script_effects
+from multipaxos.machines.pipelines import (
+    pack_conditional_transaction,
+    pack_pipeline,
+    pack_script_effects,
+)
 from multipaxos.machines.state_machine import Command, CommandFailedError, Failure
 from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
@@ -175,7 +179,7 @@ def test_a_link_is_applied_although_a_parser_fails(
         )
     other = ("INCR", "n") if name != "INCR" else ("INCRBY", "n", "1")
 
-    _, results = _apply_in_link(command, pack([other, command, other], reads=False))
+    _, results = _apply_in_link(command, pack_pipeline([other, command, other], reads=False))
 
     assert results == [INTERNAL_ERROR, (1, INTERNAL_ERROR, 2)]
     internal_errors.clear()
@@ -189,7 +193,7 @@ def test_only_one_of_the_reads_that_share_a_request_fails(
     reads = [("EXISTS", "a"), ("GET", "a")]
     state = MACHINE.initial()
 
-    assert MACHINE.apply(state, pack(reads, reads=True))[1] == (0, INTERNAL_ERROR)
+    assert MACHINE.apply(state, pack_pipeline(reads, reads=True))[1] == (0, INTERNAL_ERROR)
     assert MACHINE.apply_all(state, reads)[1] == (0, INTERNAL_ERROR)
     internal_errors.clear()
 
@@ -199,7 +203,7 @@ def test_a_transaction_with_a_bug_leaves_the_state_unchanged(
 ) -> None:
     """Tools that replay a log call the machine without a link."""
     monkeypatch.setattr(COMMANDS["INCR"], "function", _failing_function(InjectedError))
-    transaction = pack_conditional([], [("SET", "a", "1"), ("INCR", "n")])
+    transaction = pack_conditional_transaction([], [("SET", "a", "1"), ("INCR", "n")])
 
     assert MACHINE.apply(MACHINE.initial(), transaction) == (MACHINE.initial(), INTERNAL_ERROR)
     assert internal_errors.pop()

@@ -29,7 +29,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.declaring.command_parser import NOT_AN_INTEGER
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, State, StateMachine, apply_safely
 
@@ -740,7 +740,7 @@ def test_a_write_that_the_quota_refused_did_not_happen(
     seen: str | None, is_linearizable: bool
 ) -> None:
     refused = Failure("OOM the state would exceed its quota of 1 MiB")
-    pipeline = pack([("SET", "k", "v"), ("INCR", "n")], reads=False)
+    pipeline = pack_pipeline([("SET", "k", "v"), ("INCR", "n")], reads=False)
     history = [
         call("a", "SET", "k", "v", at=(0, 1), result=refused),
         call("b", *pipeline, at=(2, 3), result=(refused, 1)),

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 from tests.live.fork_server import ForkedPopen, running_fork_server
 
-from multipaxos.instruments.cli import processes
+from multipaxos.instruments.cli import server_harness
 
 REAL_POPEN = subprocess.Popen
 PORTS_PER_TEST_RUN = 1000
@@ -23,11 +23,13 @@ def own_ports() -> Iterator[None]:
     range reserves the whole range.
     """
     with socket.socket() as reservation, pytest.MonkeyPatch.context() as patch:
-        for first_port in range(processes.PORTS.start, processes.PORTS.stop, PORTS_PER_TEST_RUN):
+        for first_port in range(
+            server_harness.PORTS.start, server_harness.PORTS.stop, PORTS_PER_TEST_RUN
+        ):
             with suppress(OSError):
                 reservation.bind(("127.0.0.1", first_port))
                 patch.setattr(
-                    processes, "PORTS", range(first_port + 1, first_port + PORTS_PER_TEST_RUN)
+                    server_harness, "PORTS", range(first_port + 1, first_port + PORTS_PER_TEST_RUN)
                 )
                 break
         yield

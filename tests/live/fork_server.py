@@ -52,7 +52,7 @@ PRELOADED_MODULES = (
     *(f"multipaxos.instruments.cli.{name}" for name in ("cluster", "conform", "simulate_campaign")),
 )
 """Further imports of the "program" fork server."""
-PROCESSES_MODULE = "multipaxos.instruments.cli.processes"
+PROCESSES_MODULE = "multipaxos.instruments.cli.server_harness"
 
 
 class ForkedPopen(subprocess.Popen[Any]):

@@ -20,7 +20,7 @@ from typing import TypeVar
 import pytest
 from tests.docs.commands import environment
 
-from multipaxos.instruments.cli import processes
+from multipaxos.instruments.cli import server_harness
 from multipaxos.joining.directory import OWNER_FILE, ByteLocks, read_text_or_empty
 from multipaxos.joining.peer_list import PEER_PORT_OFFSET, PROXY_PORT_OFFSET, parse_entry
 
@@ -43,7 +43,7 @@ class Program:
 
     def wait_for(self, text: str, times: int = 1) -> None:
         """Wait until *text* occurs at least *times* times in the output."""
-        processes.wait_until(
+        server_harness.wait_until(
             lambda: self.process.poll() is not None or self.printed.count(text) >= times,
             seconds=WAIT_SECONDS_MAX,
         )
@@ -79,7 +79,10 @@ class Host:
     def free_port(self) -> int:
         """Return a free port, above which the ports for servers and for the proxy are free too."""
         kinds = socket.SOCK_STREAM, socket.SOCK_DGRAM
-        free = set(processes.free_ports(len(processes.PORTS) // 2, *kinds)) - self._taken_ports
+        free = (
+            set(server_harness.free_ports(len(server_harness.PORTS) // 2, *kinds))
+            - self._taken_ports
+        )
         triples = ({port, port + PEER_PORT_OFFSET, port + PROXY_PORT_OFFSET} for port in free)
         ports = next(filter(free.issuperset, triples))
         self._taken_ports |= ports
@@ -158,7 +161,7 @@ def machine(tmp_path: Path) -> Iterator[Host]:
 
 def poll_until(condition: Callable[[], T | None]) -> T:
     """Return the first true result of *condition*."""
-    result = processes.wait_until(condition, seconds=WAIT_SECONDS_MAX)
+    result = server_harness.wait_until(condition, seconds=WAIT_SECONDS_MAX)
     assert result, "waited in vain"
     return result
 

@@ -21,7 +21,7 @@ from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_qu
 
 from multipaxos import Chosen, connect
 from multipaxos.cli import main
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.recipes import Lock
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]

@@ -30,7 +30,7 @@ from multipaxos.instruments.bench.measurement import Measurement
 from multipaxos.instruments.bench.plan import BenchError, DataSet, Endpoint, Load, LoadPlan
 from multipaxos.instruments.bench.reply_stats import LoadResult
 from multipaxos.instruments.cli import bench_run
-from multipaxos.instruments.cli.processes import free_ports, wait_until
+from multipaxos.instruments.cli.server_harness import free_ports, wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
@@ -283,7 +283,7 @@ def test_an_interruption_leaves_nothing_behind(tmp_path: Path) -> None:
 
 SIGNAL_IN_FINALIZER_PROGRAM = """
 import signal, time
-from multipaxos.instruments.cli.processes import {installer}
+from multipaxos.instruments.cli.server_harness import {installer}
 
 class Forgetful:
     def __del__(self):

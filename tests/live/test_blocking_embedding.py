@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
-from harness.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
+from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, WAIT_SECONDS_MAX
 from tests.chain.test_versions import Counter, CounterByTen, OnlyTheNewest
 from tests.live.test_embedding import make_config
 from typing_extensions import override
@@ -41,7 +41,7 @@ from multipaxos import (
     connect,
 )
 from multipaxos.embedding import blocking, replicated_value
-from multipaxos.instruments.cli.processes import wait_until, write_config
+from multipaxos.instruments.cli.server_harness import wait_until, write_config
 
 pytestmark = pytest.mark.live
 
@@ -198,7 +198,7 @@ def test_a_start_waits_for_the_process_that_it_replaces(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Old and new processes overlap like this when a web server reloads."""
-    write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
+    write_config(tmp_path / "cluster.toml", make_config("A"), SHORT_TIMEOUT_SETTINGS)
     new = make_server(tmp_path, "A", tmp_path / "cluster.toml")
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with (
@@ -318,7 +318,7 @@ def test_a_callback_that_calls_the_server_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_script_can_define_a_state_machine_fork_and_resume_its_state(tmp_path: Path) -> None:
-    write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
+    write_config(tmp_path / "cluster.toml", make_config("A"), SHORT_TIMEOUT_SETTINGS)
     (tmp_path / "bank.py").write_text(BANK_PROGRAM)
 
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "bank.py"]
@@ -342,6 +342,6 @@ def test_a_state_machine_that_cannot_be_imported_is_refused() -> None:
 
 def test_the_docstring_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
+    write_config(tmp_path / "cluster.toml", make_config("A"), SHORT_TIMEOUT_SETTINGS)
 
     assert doctest.testmod(blocking) == (0, 1)

@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 from tests.live.fork_server import PYTHON_PRELOADING_MULTIPAXOS, running_fork_server
 
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

@@ -18,23 +18,23 @@ import kombu
 import pytest
 import redis
 from celery import Celery
-from harness.live.programs import CLUSTER, Multipaxos, Processes, wait_for
+from harness.live.programs import CLUSTER_NAME, Processes, RedisCompatibleCluster, wait_for
 from tests.docs.documents import ROOT
 from tests.live.fork_server import PYTHON_PRELOADING_MULTIPAXOS
 from tools.celery import celery_multipaxos
 
 import multipaxos
-from multipaxos.instruments.cli import processes
+from multipaxos.instruments.cli import server_harness
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 # QUICK_RESTORE holds Celery's options for redelivering unacknowledged tasks.
 FAILOVER_PROGRAM = """
 import pathlib
-from multipaxos.instruments.cli import processes
+from multipaxos.instruments.cli import server_harness
 from tools.celery import failover, workload
 
-processes.PORTS = {ports}
+server_harness.PORTS = {ports}
 workload.QUICK_RESTORE |= dict(visibility_timeout=2, unacked_restore_interval=0.5)
 failover.fail_over(pathlib.Path({directory!r}), tasks=45, workers=1, has_proxy={has_proxy})
 """
@@ -45,7 +45,7 @@ PREFIX = "shop/"
 def test_no_task_is_lost_when_the_master_is_killed(tmp_path: Path, has_proxy: bool) -> None:
     """The program does what ``make celery`` does, with fewer tasks."""
     program = FAILOVER_PROGRAM.format(
-        ports=processes.PORTS, directory=str(tmp_path), has_proxy=has_proxy
+        ports=server_harness.PORTS, directory=str(tmp_path), has_proxy=has_proxy
     )
 
     result = subprocess.run(
@@ -65,7 +65,7 @@ def test_no_task_is_lost_when_the_master_is_killed(tmp_path: Path, has_proxy: bo
 def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     """Yield the client port of a one-server cluster."""
     with Processes(tmp_path_factory.mktemp("celery")) as started:
-        servers = Multipaxos(started, processes.loopback_servers("A"))
+        servers = RedisCompatibleCluster(started, server_harness.loopback_servers("A"))
         servers.start_all()
         yield servers.addresses["A"].client.port
 
@@ -80,7 +80,7 @@ def store(port: int) -> Iterator[redis.Redis]:
 
 def connect(port: int, transport: Any = celery_multipaxos.Transport) -> Any:
     """Return kombu's connection through *transport*."""
-    options = {"master_name": CLUSTER, "global_keyprefix": PREFIX}
+    options = {"master_name": CLUSTER_NAME, "global_keyprefix": PREFIX}
     return kombu.Connection("127.0.0.1", port=port, transport=transport, transport_options=options)
 
 
@@ -141,7 +141,7 @@ def test_the_adapter_retries_storing_a_result_while_over_quota(
     fake_time = SimpleNamespace(sleep=lambda _: freed.append(store.delete("large")))
     monkeypatch.setattr(celery_multipaxos, "time", fake_time)
     app = Celery(set_as_current=False)
-    app.conf.result_backend_transport_options = {"master_name": CLUSTER}
+    app.conf.result_backend_transport_options = {"master_name": CLUSTER_NAME}
     backend = celery_multipaxos.Backend(url=f"sentinel://127.0.0.1:{port}", app=app)
 
     backend.set("result", "x" * 200_000)

@@ -28,7 +28,7 @@ import pytest
 from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
 
 from multipaxos import connect
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

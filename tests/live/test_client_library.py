@@ -16,7 +16,7 @@ from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_qu
 
 from multipaxos import AsyncValue, Value, connect, connect_async
 from multipaxos.client import Chosen, StaleValue
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

@@ -17,7 +17,7 @@ from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_c
 from multipaxos import connect
 from multipaxos.cli import main
 from multipaxos.configuration.cluster_key import fingerprints_of, read_keys
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

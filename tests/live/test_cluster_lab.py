@@ -23,7 +23,7 @@ import pytest
 from tests.live.fork_server import sighup_disposition
 
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
+from multipaxos.instruments.cli.server_harness import loopback_servers, wait_until, write_config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

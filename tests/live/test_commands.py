@@ -21,7 +21,7 @@ import pytest
 from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
 from tests.live.fork_server import sighup_disposition
 
-from multipaxos.instruments.cli.processes import wait_until, write_config
+from multipaxos.instruments.cli.server_harness import wait_until, write_config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

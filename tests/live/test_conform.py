@@ -23,7 +23,7 @@ from typing_extensions import override
 
 from multipaxos.client import Chosen, Client
 from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.trace import check_trace, parse_line
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster
 
-from multipaxos.instruments.cli.processes import ServerProcess, wait_until
+from multipaxos.instruments.cli.server_harness import ServerProcess, wait_until
 
 pytestmark = [pytest.mark.live]
 

@@ -26,7 +26,7 @@ from multipaxos import (
     recipes,
 )
 from multipaxos.embedding.replicated_value import EmbeddedOptions
-from multipaxos.instruments.cli.processes import loopback_servers
+from multipaxos.instruments.cli.server_harness import loopback_servers
 from multipaxos.testing import SINGLE_SERVER_SETTINGS
 
 pytestmark = pytest.mark.live

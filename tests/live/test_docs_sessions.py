@@ -34,7 +34,7 @@ from tests.docs.commands import (
 from tests.docs.documents import Block, blocks_in, documents, files_defined_before
 
 from multipaxos.configuration.config import Config, built_in_config, load_config
-from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
+from multipaxos.instruments.cli.server_harness import loopback_servers, wait_until, write_config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

@@ -30,7 +30,7 @@ from multipaxos.chain.settings import Settings
 from multipaxos.configuration.config import Address, ServerConfig, built_in_config
 from multipaxos.configuration.server_defaults import ServerDefaults
 from multipaxos.embedding import supervisor
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.recipes import Configuration, Election, Lock, Queue
 from multipaxos.runtime.storage import LogStorage
 

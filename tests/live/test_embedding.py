@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from harness.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
+from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, WAIT_SECONDS_MAX
 from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
 
 from multipaxos import (
@@ -34,7 +34,7 @@ from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.config import Config
 from multipaxos.embedding import NotRunningError, replicated_value
-from multipaxos.instruments.cli.processes import loopback_servers, write_config
+from multipaxos.instruments.cli.server_harness import loopback_servers, write_config
 from multipaxos.recipes import AsyncLock
 from multipaxos.runtime.node import change_log
 from multipaxos.runtime.node.health import Health
@@ -49,7 +49,7 @@ pytestmark = pytest.mark.live
 
 def make_config(uids: str = "ABC") -> Config:
     """Return a cluster configuration with free ports and short timeouts."""
-    settings = Settings(**FAST_SETTINGS)  # type: ignore[arg-type]
+    settings = Settings(**SHORT_TIMEOUT_SETTINGS)  # type: ignore[arg-type]
     return Config(cluster="embedded", servers=loopback_servers(tuple(uids)), settings=settings)
 
 
@@ -451,7 +451,7 @@ react(lambda reactor: Deferred.fromCoroutine(main(reactor)))
 
 def test_embedded_servers_run_under_twisted(tmp_path: Path) -> None:
     path = tmp_path / "cluster.toml"
-    write_config(path, make_config(), FAST_SETTINGS)
+    write_config(path, make_config(), SHORT_TIMEOUT_SETTINGS)
 
     result = subprocess.run(
         [sys.executable, "-c", TWISTED_PROGRAM, str(path), str(tmp_path / "state")],
@@ -466,7 +466,7 @@ def test_embedded_servers_run_under_twisted(tmp_path: Path) -> None:
 
 def test_the_docstring_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
+    write_config(tmp_path / "cluster.toml", make_config("A"), SHORT_TIMEOUT_SETTINGS)
 
     failed, tried = doctest.testmod(replicated_value, extraglobs={"asyncio": asyncio})
 
@@ -581,7 +581,7 @@ def test_a_new_master_is_elected_after_the_time_of_day_was_set_back(
 ) -> None:
     """Twisted's own timers would wait a day."""
     path = tmp_path / "cluster.toml"
-    write_config(path, make_config(), FAST_SETTINGS)
+    write_config(path, make_config(), SHORT_TIMEOUT_SETTINGS)
 
     command = [
         sys.executable,

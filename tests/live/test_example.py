@@ -24,7 +24,7 @@ from tests.example.guide import STORE_GUIDE, blocks, solution
 from tests.live.fork_server import PYTHON_PRELOADING_LIBRARIES
 
 from multipaxos.cli import main
-from multipaxos.instruments.cli.processes import free_ports, wait_until
+from multipaxos.instruments.cli.server_harness import free_ports, wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 WAIT_SECONDS_MAX = 60

@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from harness.live.cluster import FAST_SETTINGS, LiveCluster, running_quiet_cluster
+from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, LiveCluster, running_quiet_cluster
 
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import loopback_servers, write_config
+from multipaxos.instruments.cli.server_harness import loopback_servers, write_config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
@@ -172,7 +172,7 @@ def test_an_embedded_server_stays_with_the_parent(tmp_path: Path) -> None:
     write_config(
         tmp_path / "alone.toml",
         Config(cluster="alone", servers=loopback_servers("A")),
-        FAST_SETTINGS,
+        SHORT_TIMEOUT_SETTINGS,
     )
 
     assert run_program(EMBEDDED_FORK_PROGRAM, directory=tmp_path) == [

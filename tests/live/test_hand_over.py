@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import redis
 from click.testing import CliRunner
-from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
+from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
 from harness.live.resizable_cluster import BackgroundWriter
 from tests.live.test_upgrade import RELEASE_0_2_COMMIT, program_at_commit
 
@@ -29,7 +29,7 @@ LEASE_SECONDS = 20 * WAIT_SECONDS_MAX
 def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
     """Yield three key-value servers that have not started yet."""
     cluster = LiveCluster(
-        tmp_path, master=True, settings={**FAST_SETTINGS, "lease_seconds": LEASE_SECONDS}
+        tmp_path, master=True, settings={**SHORT_TIMEOUT_SETTINGS, "lease_seconds": LEASE_SECONDS}
     )
     cluster.options += ["--state", "dictionary", "--quiet"]
     try:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from harness.live.cluster import WAIT_SECONDS_MAX, running_cluster
 
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

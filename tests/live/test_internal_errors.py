@@ -23,7 +23,7 @@ from tests.live.test_upgrade import RELEASE_0_6_COMMIT, program_at_commit
 
 from multipaxos.configuration.address import Address
 from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
-from multipaxos.instruments.cli.processes import loopback_servers, wait_until
+from multipaxos.instruments.cli.server_harness import loopback_servers, wait_until
 from multipaxos.machines.internal_errors import INTERNAL_ERROR_TEXT
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]

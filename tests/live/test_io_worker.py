@@ -19,7 +19,7 @@ from harness.virtual.clients import request
 
 from multipaxos.front_end.commands.resp import bulk
 from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 pytestmark = [
     pytest.mark.live,

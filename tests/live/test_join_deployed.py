@@ -50,7 +50,7 @@ sh("ip link set lo up; echo 'hosts: files' >nss; mount --bind nss /etc/nsswitch.
 """
 
 
-def run_in_namespaces(machine: Host, program, **variables):
+def run_in_linux_namespaces(machine: Host, program, **variables):
     """Run *program* in new mount, network and PID namespaces, and return its output."""
     if not (shutil.which("unshare") and shutil.which("ip")) or subprocess.call([*UNSHARE, "true"]):
         pytest.skip("it needs root, unshare and ip")
@@ -227,7 +227,7 @@ wait_for("voter", "Read-only file system")
 for name in ("client", "voter"):
     wait_for(name, "count:")
 """
-    printed = run_in_namespaces(machine, program, peers="127.0.0.1:1 127.0.0.1:2 127.0.0.1:3")
+    printed = run_in_linux_namespaces(machine, program, peers="127.0.0.1:1 127.0.0.1:2 127.0.0.1:3")
 
     assert "disk-3/data: No space left on device." in printed
 
@@ -245,7 +245,7 @@ while "Read-only file system" not in said:
 sh("mount -o remount,rw disk")
 print("written:", until_it_works(lambda: store.set("key", "value")))
 """
-    assert "written: True" in run_in_namespaces(machine, program, peers="127.0.0.1")
+    assert "written: True" in run_in_linux_namespaces(machine, program, peers="127.0.0.1")
 
 
 def test_a_client_fails_over_while_dns_is_down(machine):
@@ -267,7 +267,7 @@ voters[used].kill()
 os.kill(int(open(*glob.glob(f"data-{used}/?-*.lock")).read().split()[0]), signal.SIGKILL)
 print("written:", store.set("key", "value"))
 """
-    assert "written: True" in run_in_namespaces(machine, program, peers="a:1 b:2 c:3")
+    assert "written: True" in run_in_linux_namespaces(machine, program, peers="a:1 b:2 c:3")
 
 
 def test_an_ipv6_cluster_forms_despite_127_0_1_1_in_etc_hosts(machine):
@@ -283,7 +283,7 @@ wait_for("a:1", "count:")
 wait_for("b:2", "count:")
 print("formed")
 """
-    assert "formed" in run_in_namespaces(machine, program, peers="a:1 b:2")
+    assert "formed" in run_in_linux_namespaces(machine, program, peers="a:1 b:2")
 
 
 def test_a_voter_says_that_another_container_runs_its_server(machine):
@@ -296,7 +296,7 @@ wait_for("voter", "error: this replica's server runs in another container")
 one_off.kill()
 wait_for("voter", "count:")
 """
-    run_in_namespaces(machine, program, peers="app-0", state_dir="data")
+    run_in_linux_namespaces(machine, program, peers="app-0", state_dir="data")
 
     lines = (machine.folder / "voter").read_text().splitlines()
     assert any(line.startswith("this replica's server runs in another") for line in lines)
@@ -310,4 +310,6 @@ import shutil
 shutil.unpack_archive({str(archive)!r}, "data")
 print("count:", join(timeout_seconds=100).call("INCR", "starts"))
 """
-    assert "count: 42" in run_in_namespaces(machine, program, peers="localhost", state_dir="data")
+    assert "count: 42" in run_in_linux_namespaces(
+        machine, program, peers="localhost", state_dir="data"
+    )

@@ -19,7 +19,7 @@ import pytest
 from tests.docs.commands import ConsoleCommand, parse_console_block
 from tests.docs.documents import blocks_in, files_defined_before, read
 from tests.live.join_harness import SECRET, Host, Program, http_post, machine, poll_until
-from tools.containers.manual import OPERATE, commands
+from tools.containers.manual import OPERATIONS_GUIDE, commands
 
 from multipaxos.joining.peer_list import parse_entry
 
@@ -227,7 +227,7 @@ class Deployment:
 
     def run_guide_section(self, heading: str, only: str = "") -> None:
         """Run the Compose commands under *heading* that match *only*, with files for pipes."""
-        script = "\n".join(commands(OPERATE, heading, "compose"))
+        script = "\n".join(commands(OPERATIONS_GUIDE, heading, "compose"))
         for command, file in re.findall(r" (multipaxos [\w -]+)(?:[<>](\S+))?", script):
             if re.search(only, command):
                 self.run_command(command.replace(" - ", f" {file} "))

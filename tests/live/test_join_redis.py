@@ -19,7 +19,7 @@ import pytest
 import redis
 from tests.live.join_harness import SECRET, machine, poll_until
 from tests.live.test_join import PROGRAM_PREAMBLE, single_peer_list
-from tests.live.test_join_deployed import run_in_namespaces
+from tests.live.test_join_deployed import run_in_linux_namespaces
 
 __all__ = ["machine"]
 
@@ -186,7 +186,7 @@ url = redis_url(join(me="other:2", directory="full/data"))
 wait_for("voter", "count:")
 print("reply:", redis.Redis.from_url(url, socket_timeout=None).incr("key"))
 """
-    printed = run_in_namespaces(machine, program, peers="127.0.0.1")
+    printed = run_in_linux_namespaces(machine, program, peers="127.0.0.1")
 
     assert "cannot start the proxy of redis_url: [Errno 30] Read-only" in printed
     assert "reply: 1" in printed

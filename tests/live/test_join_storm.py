@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from tools.join_storm.faults import FAULTS
-from tools.join_storm.hosts import why_no_hosts
+from tools.join_storm.hosts import why_namespaces_unavailable
 from tools.join_storm.load import ViolationError, check_leader_log, check_receipts
 from tools.join_storm.storm import Storm, running_storm
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.live
 @pytest.fixture(scope="module")
 def storm() -> Iterator[Storm]:
     """Yield replicas under load, and verify all their writes afterwards."""
-    if skip_reason := why_no_hosts():
+    if skip_reason := why_namespaces_unavailable():
         pytest.skip(skip_reason)
     # The path of a socket must be short.
     with TemporaryDirectory() as directory, running_storm(Path(directory), rate=5, seed=0) as storm:

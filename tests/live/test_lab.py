@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 from twisted.internet.testing import MemoryReactorClock
 
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.instruments.lab.service import LabService
 from multipaxos.instruments.lab.web.server import LabServer
 

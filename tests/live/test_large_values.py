@@ -11,10 +11,16 @@ from typing import Any
 
 import hiredis
 import pytest
-from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from harness.live.cluster import (
+    SHORT_TIMEOUT_SETTINGS,
+    UIDS,
+    WAIT_SECONDS_MAX,
+    LiveCluster,
+    running_cluster,
+)
 
 from multipaxos.client import Chosen, Refused
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.runtime.codec import VALUE_BYTES_DEFAULT
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
@@ -31,7 +37,7 @@ VERY_LONG_TIMEOUTS = {
 }
 """Deciding a value of LARGE_VALUE_BYTES takes seconds on a busy machine."""
 LONG_TIMEOUTS = {
-    **FAST_SETTINGS,
+    **SHORT_TIMEOUT_SETTINGS,
     "retransmit_seconds": 2.0,
     "takeover_seconds": 5.0,
     "lease_seconds": 4.0,

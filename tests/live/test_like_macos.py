@@ -13,7 +13,7 @@ import pytest
 from harness.live.cluster import WAIT_SECONDS_MAX
 
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
+from multipaxos.instruments.cli.server_harness import loopback_servers, wait_until, write_config
 from multipaxos.system.native import native
 
 pytestmark = [pytest.mark.live, pytest.mark.parametrize("role", ["server", "proxy"])]

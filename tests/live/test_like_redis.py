@@ -32,7 +32,7 @@ from harness.virtual.request_paths import (
     normalize_reply,
     wrap_in_script,
 )
-from harness.workloads.cost_search import prepare_command
+from harness.workloads.cost_search import decode_and_timestamp
 from tests.commands.test_request_paths import MACHINE_COMMANDS, REQUEST_PATHS, has_wrong_arity
 
 from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
@@ -69,7 +69,7 @@ KEY_CHECKED_FIRST += (b"BITCOUNT", b"BITPOS", b"GEORADIUSBYMEMBER", b"GEORADIUSB
 """Redis looks for their key before it checks their options."""
 EXTENDED_IN_REDIS_7_2 = (b"ZRANK", b"ZREVRANK")
 """Their option WITHSCORE came with Redis 7.2."""
-ROUNDS = int(os.environ.get("LIKE_REDIS_ROUNDS", "1"))
+REPETITIONS = int(os.environ.get("LIKE_REDIS_ROUNDS", "1"))
 
 
 class RedisConnection:
@@ -168,7 +168,7 @@ def comparable_commands(command: RawCommand) -> list[RawCommand]:  # noqa: C901,
     if command[0] == b"PFCOUNT":  # With one key, Redis would cache the count in its string.
         return [(*command, *key)]
     if b"STOREDIST" in command and not syntax_error(command):  # The last digits may differ.
-        return [command, (b"DEL", *map(bytes_of, Dictionary().keys(prepare_command(command))))]
+        return [command, (b"DEL", *map(bytes_of, Dictionary().keys(decode_and_timestamp(command))))]
     if b"LEX" in b"".join(command):  # Only members with the same score have an order by bytes.
         return [(b"ZUNIONSTORE", *key, b"1", *key, b"WEIGHTS", b"0"), command]
     return [command, (b"DEL", *key)] if syntax.needs_seed and not declaration.is_read else [command]
@@ -216,11 +216,11 @@ def comparable_stream_commands(command: RawCommand) -> list[RawCommand]:
         return []  # Its counters overflow, and a LIMIT counts the entries of its own nodes.
     if is_redis_7_0() and command[0] == b"XSETID":  # It let the last id fall below a deleted one.
         return [(*command[:2], b"3-999", *command[3:])]
-    parsed = MACHINE_COMMANDS[command[0].decode()].syntax.parse(prepare_command(command))[0]
+    parsed = MACHINE_COMMANDS[command[0].decode()].syntax.parse(decode_and_timestamp(command))[0]
     if is_redis_7_0() and command[0] in (b"XREADGROUP", b"XCLAIM", b"XAUTOCLAIM"):
         # Before 7.2, only a consumer that got an entry was created.
         names = [bytes_of(parsed[name]) for name in ("group", "consumer")]
-        keys = map(bytes_of, Dictionary().keys(prepare_command(command)))
+        keys = map(bytes_of, Dictionary().keys(decode_and_timestamp(command)))
         return [*((b"XGROUP", b"CREATECONSUMER", key, *names) for key in keys), command]
     return [command]
 
@@ -302,7 +302,7 @@ def test_options_are_accepted_in_every_order_that_redis_accepts(redis: RedisConn
     compared = 0
     for name, declaration in MACHINE_COMMANDS.items():
         options = {option.encode() for option in re.findall("[A-Z]+", declaration.usage)[1:]}
-        for _ in range(12 * ROUNDS if options else 0):
+        for _ in range(12 * REPETITIONS if options else 0):
             generated = generator.command(name)
             generated = generated[: generated.index(b"DRAW")] if b"DRAW" in generated else generated
             if syntax_error(generated):
@@ -401,7 +401,7 @@ def test_redis_gives_the_same_replies(redis: RedisConnection, mode: str, version
         command = generator.command(name)
         return [] if "script" in mode and b"BLOCK" in command else comparable_commands(command)
 
-    for name in [*shared] * ROUNDS:
+    for name in [*shared] * REPETITIONS:
         setup_commands = [
             *((b"DEL", setup_key(command)) for command in setup_commands_for(name)),
             *setup_commands_for(name),

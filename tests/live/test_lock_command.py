@@ -20,14 +20,14 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
-from harness.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
+from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, WAIT_SECONDS_MAX
 from tests.live.fork_server import sighup_disposition
 from tests.live.test_embedding import make_config
 
 from multipaxos import BlockingReplicatedValue
 from multipaxos.cli import main
 from multipaxos.cli.lock_supervision import watchdog
-from multipaxos.instruments.cli.processes import wait_until, write_config
+from multipaxos.instruments.cli.server_harness import wait_until, write_config
 from multipaxos.recipes import Lock
 
 pytestmark = [
@@ -46,7 +46,7 @@ StartLockProcess = Callable[..., LockProcess]
 @pytest.fixture(scope="module")
 def config_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("lock") / "cluster.toml"
-    write_config(path, make_config("A"), FAST_SETTINGS)
+    write_config(path, make_config("A"), SHORT_TIMEOUT_SETTINGS)
     return path
 
 
@@ -226,7 +226,7 @@ def test_a_waiting_caller_retries_while_the_cluster_is_down(
     start_lock: StartLockProcess, tmp_path: Path
 ) -> None:
     """After a power cut, a job may start before the cluster does."""
-    write_config(path := tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
+    write_config(path := tmp_path / "cluster.toml", make_config("A"), SHORT_TIMEOUT_SETTINGS)
     options = ("--config", str(path), "--timeout", "1")
     unlimited_waiter, limited_waiter = (
         start_lock("early", "echo ran", *options, *more) for more in ((), ("--wait=2",))

@@ -17,11 +17,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
-from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX
+from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, UIDS, WAIT_SECONDS_MAX
 
 from multipaxos.client import Chosen, Client, ClientError
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
+from multipaxos.instruments.cli.server_harness import loopback_servers, wait_until, write_config
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -37,7 +37,7 @@ def running_with_stdout(
 ) -> Iterator[tuple[subprocess.Popen[str], Client]]:
     """Run *command* for a cluster of the servers *uids*, and yield its process and a client."""
     config = Config(cluster="live", servers=loopback_servers(uids))
-    write_config(directory / "cluster.toml", config, FAST_SETTINGS)
+    write_config(directory / "cluster.toml", config, SHORT_TIMEOUT_SETTINGS)
     options = ["--config", str(directory / "cluster.toml"), "--data", str(directory / "state")]
     process = subprocess.Popen(
         [sys.executable, "-m", "multipaxos", *command, *options],

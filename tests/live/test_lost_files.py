@@ -5,7 +5,7 @@ from pathlib import Path
 
 from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster
 
-from multipaxos.instruments.cli.processes import ServerProcess, wait_until
+from multipaxos.instruments.cli.server_harness import ServerProcess, wait_until
 
 
 def test_an_idle_server_stops_when_its_files_are_gone(tmp_path: Path) -> None:

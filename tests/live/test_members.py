@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from harness.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
+from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, WAIT_SECONDS_MAX
 from harness.live.resizable_cluster import BackgroundWriter, ResizableCluster
 
 from multipaxos import cli, connect
@@ -27,7 +27,7 @@ from multipaxos.client.discovery.chain_record import chain_file_path, encode_suc
 from multipaxos.client.sessions import reconfiguration
 from multipaxos.configuration.config import Config
 from multipaxos.embedding import ReplicatedValue
-from multipaxos.instruments.cli.processes import loopback_servers, wait_until
+from multipaxos.instruments.cli.server_harness import loopback_servers, wait_until
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -80,7 +80,7 @@ def assert_unsafe_recoveries_are_refused(cluster: ResizableCluster) -> None:
     assert (code, "something still accepts connections at B" in output) == (1, True)
 
     chain = json.loads(cluster.run_cli("status", "--json", "A", config_uids="ABC")[1])["A"]["chain"]
-    chain_file = chain_file_path(cluster.config_listing("ABC"))
+    chain_file = chain_file_path(cluster.write_config_for("ABC"))
     chain_file.write_text(encode_successor(SuccessorChain("later", chain, 10**15)))
     code, output = cluster.run_cli("recover", "--accept-loss", config_uids="ABC")
     chain_file.unlink()
@@ -106,7 +106,7 @@ def test_recovery_continues_from_one_survivor(
     assert cluster.run_cli("status", config_uids="ABC")[0] == 0
     assert cluster.run_cli("status", "--check", config_uids="ABC")[0] == 3
     monkeypatch.setattr(reconfiguration, "PROBE_TIMEOUT_SECONDS_MAX", 0.1)
-    options = [f"--config={cluster.config_listing('ABC')}", f"--timeout={WAIT_SECONDS_MAX}"]
+    options = [f"--config={cluster.write_config_for('ABC')}", f"--timeout={WAIT_SECONDS_MAX}"]
     refused = CliRunner().invoke(cli.main, ["members", "remove", "C", *options])
     assert refused.exit_code == 1
     assert "B does not answer; C does not answer. Restart the members that do not" in refused.output
@@ -124,10 +124,10 @@ def test_recovery_continues_from_one_survivor(
     with connect(str(cluster.servers["A"].client), timeout_seconds=WAIT_SECONDS_MAX) as store:
         assert store.get("paid") == "yes"
         store.set("after", "all")
-    old_member = cluster.launch("B", config_uids="ABC")
+    old_member = cluster.start_without_waiting("B", config_uids="ABC")
     assert wait_until(lambda: old_member.exit_code is not None, seconds=WAIT_SECONDS_MAX)
     assert old_member.exit_code == 1
-    advice = f"'multipaxos members add B --config {cluster.config_listing('ABC')}'"
+    advice = f"'multipaxos members add B --config {cluster.write_config_for('ABC')}'"
     assert advice in " ".join(old_member.lines)
 
     for file in (cluster.directory / "state").glob("B*"):
@@ -207,7 +207,9 @@ def force_new_cluster_refusal(cluster: ResizableCluster, uid: str) -> str:
 
 def test_an_embedded_server_lists_and_changes_the_members(tmp_path: Path) -> None:
     servers = loopback_servers("AB")
-    config = Config(cluster="live", servers={"A": servers["A"]}, settings=Settings(**FAST_SETTINGS))  # type: ignore[arg-type]
+    config = Config(
+        cluster="live", servers={"A": servers["A"]}, settings=Settings(**SHORT_TIMEOUT_SETTINGS)
+    )  # type: ignore[arg-type]
     peer = str(servers["B"].peer)
     client = str(servers["B"].client)
 

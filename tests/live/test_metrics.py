@@ -12,12 +12,12 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
+from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
 from prometheus_client.parser import text_string_to_metric_families as parse
 
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import (
+from multipaxos.instruments.cli.server_harness import (
     ServerProcess,
     free_ports,
     terminate_all,
@@ -39,7 +39,7 @@ def running_cluster_with_metrics(directory: Path) -> Iterator[LiveCluster]:
         )
     }
     cluster.config = Config(cluster="live", servers=servers)
-    write_config(cluster.config_path, cluster.config, FAST_SETTINGS)
+    write_config(cluster.config_path, cluster.config, SHORT_TIMEOUT_SETTINGS)
     try:
         cluster.start(*UIDS)
         cluster.wait_until_serving(*UIDS)
@@ -128,7 +128,9 @@ def test_the_metrics_option_overrides_the_configuration(tmp_path: Path) -> None:
         cluster.config.server("A"), metrics=Address(host="127.0.0.1", port=configured_port)
     )
     servers = {**cluster.config.servers, "A": configured}
-    write_config(cluster.config_path, Config(cluster="live", servers=servers), FAST_SETTINGS)
+    write_config(
+        cluster.config_path, Config(cluster="live", servers=servers), SHORT_TIMEOUT_SETTINGS
+    )
     option = ["--metrics", f"127.0.0.1:{port}"]
     processes = [ServerProcess("A", [*cluster.options, *option])]
     try:

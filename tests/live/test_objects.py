@@ -32,7 +32,7 @@ from multipaxos import (
     connect,
     connect_async,
 )
-from multipaxos.instruments.cli.processes import (
+from multipaxos.instruments.cli.server_harness import (
     free_ports,
     loopback_servers,
     wait_until,

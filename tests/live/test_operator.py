@@ -17,7 +17,7 @@ from tests.live.test_upgrade import program_at_commit
 
 from multipaxos.chain.messages import RELEASE
 from multipaxos.cli import main
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]

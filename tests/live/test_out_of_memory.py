@@ -9,7 +9,7 @@ import pytest
 from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster
 
 from multipaxos import connect
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.system.memory import OUT_OF_MEMORY
 
 pytestmark = [

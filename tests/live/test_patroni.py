@@ -17,7 +17,7 @@ from harness.certificates import CertificateAuthority
 
 from multipaxos import BlockingReplicatedValue
 from multipaxos.cli import main
-from multipaxos.instruments.cli import processes
+from multipaxos.instruments.cli import server_harness
 from multipaxos.patroni.config_section import read_section
 
 pytestmark = pytest.mark.live
@@ -45,9 +45,7 @@ failover.main()
 
 def test_postgresql_fails_over_and_loses_no_committed_row() -> None:
     # Make the subprocess pick its ports from the same range as this test process.
-    program = (
-        f"from multipaxos.instruments.cli import processes; processes.PORTS = {processes.PORTS}"
-    )
+    program = f"from multipaxos.instruments.cli import server_harness; server_harness.PORTS = {server_harness.PORTS}"
     result = subprocess.run(
         [sys.executable, "-c", program + FAILOVER_PROGRAM],
         cwd=TOOLS,
@@ -66,7 +64,7 @@ def test_patronictl_and_our_commands_reach_a_secured_server(tmp_path: Path) -> N
     authority = CertificateAuthority(tmp_path)
     authority.issue("server")
     subprocess.run([sys.executable, "-m", "multipaxos", "keygen", tmp_path / "key"], check=True)
-    server_config = processes.loopback_servers(["pg1"])["pg1"]
+    server_config = server_harness.loopback_servers(["pg1"])["pg1"]
     certificate = str(tmp_path / "server.crt")
     key = str(tmp_path / "server.key")
     ca = str(authority.file)

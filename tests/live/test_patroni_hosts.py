@@ -25,7 +25,7 @@ from tests.docs.documents import ROOT
 from multipaxos import connect
 from multipaxos.cli import main
 from multipaxos.embedding import supervisor
-from multipaxos.instruments.cli import processes
+from multipaxos.instruments.cli import server_harness
 from multipaxos.patroni import config_section, health, multipaxos
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage import LogStorage
@@ -43,7 +43,7 @@ SETTINGS = {
 
 
 def wait_until(condition: Callable[[], bool], description: str) -> None:
-    assert processes.wait_until(condition, seconds=100), f"waited too long for: {description}"
+    assert server_harness.wait_until(condition, seconds=100), f"waited too long for: {description}"
 
 
 class Hosts:
@@ -52,7 +52,7 @@ class Hosts:
     def __init__(self, file: Path) -> None:
         self.config_path = file
         self.stores: dict[str, Any] = {}
-        self._addresses = processes.loopback_servers([f"pg{number}" for number in range(1, 6)])
+        self._addresses = server_harness.loopback_servers([f"pg{number}" for number in range(1, 6)])
 
     def write_config(self, *names: str) -> None:
         addresses = self._addresses

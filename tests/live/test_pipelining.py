@@ -18,7 +18,7 @@ from tools.storm.cluster import StormCluster
 from tools.storm.load import COUNTERS, Load
 from typing_extensions import override
 
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]

@@ -18,7 +18,7 @@ from queue import SimpleQueue
 import pytest
 import redis
 from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
-from tests.client.forked import FORK_MARKS, run_in_child
+from tests.client.forked import FORKING_TEST_MARKS, run_in_child
 from tests.live.test_embedding import make_config
 from tests.live.test_upgrade import RELEASE_0_2_COMMIT, source_at_commit
 
@@ -40,7 +40,7 @@ from multipaxos.recipes import (
 )
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
-pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked"), *FORK_MARKS]
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked"), *FORKING_TEST_MARKS]
 
 LONG_LEASE_SECONDS = 3600.0
 """Long enough never to expire during a test, even on a busy machine."""

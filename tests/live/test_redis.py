@@ -37,7 +37,7 @@ from redis.sentinel import Sentinel
 from multipaxos import connect as connect_to
 from multipaxos.client.value import Value
 from multipaxos.front_end.port.file_limit import allowed_connections
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.machines import pipelines
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.

@@ -11,7 +11,7 @@ from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cl
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]

@@ -12,11 +12,17 @@ import socket
 from pathlib import Path
 
 import pytest
-from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from harness.live.cluster import (
+    SHORT_TIMEOUT_SETTINGS,
+    UIDS,
+    WAIT_SECONDS_MAX,
+    LiveCluster,
+    running_cluster,
+)
 from tests.live.fork_server import PYTHON_PRELOADING_MULTIPAXOS
 
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import (
+from multipaxos.instruments.cli.server_harness import (
     ServerProcess,
     loopback_servers,
     wait_until,
@@ -200,7 +206,7 @@ def test_a_service_manager_is_notified_from_start_to_stop(
 ) -> None:
     cluster = LiveCluster(tmp_path, master=True)
     cluster.config = Config(cluster="live", servers=loopback_servers("A"))
-    write_config(cluster.config_path, cluster.config, FAST_SETTINGS)
+    write_config(cluster.config_path, cluster.config, SHORT_TIMEOUT_SETTINGS)
     address = tmp_path / "notify"
     monkeypatch.setenv("NOTIFY_SOCKET", str(address))
     monkeypatch.setenv("WATCHDOG_USEC", "400000")
@@ -255,7 +261,7 @@ def test_the_trace_file_gets_the_events_under_quiet(tmp_path: Path) -> None:
 
 def test_the_trace_records_start_stop_and_client_outcomes(tmp_path: Path) -> None:
     # The request must still be pending at the stop, not refused for lack of a majority.
-    settings = {**FAST_SETTINGS, "retransmit_seconds": 60.0}
+    settings = {**SHORT_TIMEOUT_SETTINGS, "retransmit_seconds": 60.0}
     cluster = LiveCluster(tmp_path, master=False, settings=settings)
     path = tmp_path / "A.trace"
     try:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.instruments.cli.processes import KEPT_CHARACTERS_MAX, ServerProcess, wait_until
+from multipaxos.instruments.cli.server_harness import KEPT_CHARACTERS_MAX, ServerProcess, wait_until
 
 pytestmark = pytest.mark.live
 

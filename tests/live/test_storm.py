@@ -13,7 +13,7 @@ import pytest
 from harness.live.cluster import UIDS
 from tools.storm import faults
 from tools.storm.cluster import StormCluster, ViolationError
-from tools.storm.load import LIST, Load
+from tools.storm.load import LIST_KEY, Load
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -21,7 +21,10 @@ pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 @pytest.mark.parametrize(
     "tls, injected_faults",
-    [(False, faults.CRASHES), (True, (faults.master_dies, *faults.OTHERS, *faults.WITH_TLS))],
+    [
+        (False, faults.CRASHES),
+        (True, (faults.master_dies, *faults.NON_CRASH_FAULTS, *faults.WITH_TLS)),
+    ],
     ids=["crashes", "others"],
 )
 def test_each_write_is_applied_once_under_all_faults(
@@ -57,7 +60,7 @@ def test_the_checker_finds_lost_and_duplicated_writes(tmp_path: Path) -> None:
 
         with cluster.connect("A") as store:
             for command, error_text in (
-                (("RPUSH", LIST, "0:0"), "1 items came out twice"),
+                (("RPUSH", LIST_KEY, "0:0"), "1 items came out twice"),
                 (("INCR", "count:1"), "a write was applied twice"),
                 (("DECR", "count:0"), "a write is lost"),
             ):

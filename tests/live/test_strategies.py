@@ -15,7 +15,7 @@ import pytest
 from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
 
 from multipaxos.client import RefusedError
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.trace import read_trace
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.

@@ -16,7 +16,7 @@ from harness.live.resizable_cluster import ResizableCluster
 
 from multipaxos import cli
 from multipaxos.cli.cluster_access import liveness_probes
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -30,7 +30,7 @@ def cluster(tmp_path: Path) -> Iterator[ResizableCluster]:
     try:
         cluster.start("A", config_uids="A")
         assert cluster.run_cli("backup", str(tmp_path / "first"), config_uids="A")[0] == 0
-        options = [f"--config={cluster.config_listing('B')}", f"--state-dir={tmp_path / 'state'}"]
+        options = [f"--config={cluster.write_config_for('B')}", f"--state-dir={tmp_path / 'state'}"]
         restored = CliRunner().invoke(cli.main, ["restore", str(tmp_path / "first"), "B", *options])
         assert restored.exit_code == 0, restored.output
         cluster.start("B", config_uids="B")
@@ -76,7 +76,7 @@ def test_restore_needs_force_or_copy_while_the_old_cluster_has_a_quorum(
     """The ``.former`` file lists production as former members, as after ``setup --remove``."""
     monkeypatch.setattr(liveness_probes, "PROBE_ATTEMPTS", 100)  # A busy machine answers late.
     cluster = ResizableCluster(tmp_path, "ABCD", "--state", "dictionary", "--master")
-    restore_config = cluster.config_listing("D")
+    restore_config = cluster.write_config_for("D")
     backup = str(tmp_path / "monday")
 
     def restore(folder: str, *options: str, former: str = "ABC") -> str:
@@ -89,7 +89,7 @@ def test_restore_needs_force_or_copy_while_the_old_cluster_has_a_quorum(
 
     try:
         for uid in "ABC":
-            cluster.launch(uid, config_uids="ABC")
+            cluster.start_without_waiting(uid, config_uids="ABC")
         assert cluster.run_cli("set", "key", "real", config_uids="ABC")[0] == 0
         assert cluster.run_cli("backup", backup, config_uids="ABC")[0] == 0
 

@@ -26,7 +26,7 @@ from tests.live.fork_server import PYTHON_PRELOADING_LIBRARIES
 from tests.live.test_proxy import NO_RETRY_OPTIONS
 
 from multipaxos import connect
-from multipaxos.instruments.cli.processes import ServerProcess, wait_until
+from multipaxos.instruments.cli.server_harness import ServerProcess, wait_until
 from multipaxos.machines.versions.definitions import NEWEST_VERSION
 from multipaxos.recipes import Lock, Session
 

@@ -29,7 +29,7 @@ from multipaxos.client import AuthenticationError, RefusedError, Value
 from multipaxos.client.multiplexing.watch_streams import DEDICATED_STREAMS_MAX
 from multipaxos.configuration.user_editions import with_new_stamp
 from multipaxos.configuration.users import Users, format_users_file, users_digest
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.recipes import Configuration, Lock, Session
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.

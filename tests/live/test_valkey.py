@@ -27,13 +27,13 @@ from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_qu
 from harness.live.keepers import KeeperProcess, wait_for_primary
 
 from multipaxos import connect
-from multipaxos.instruments.cli.processes import PROGRAM
-from multipaxos.valkey.child_process import PROGRAMS
+from multipaxos.instruments.cli.server_harness import PROGRAM
+from multipaxos.valkey.child_process import SERVER_EXECUTABLES
 
 pytestmark = [
     pytest.mark.live,
     pytest.mark.skipif(
-        not any(map(shutil.which, PROGRAMS)) or sys.platform != "linux",
+        not any(map(shutil.which, SERVER_EXECUTABLES)) or sys.platform != "linux",
         reason="it needs Linux, and valkey-server or redis-server",
     ),
 ]

@@ -30,11 +30,11 @@ from tests.live.test_valkey import (  # noqa: F401
     valkey_config_option,
     valkey_name,
 )
-from tools.valkey_replay.rounds import Round
+from tools.valkey_replay.rounds import RandomWriteRound
 
 from multipaxos import connect
 from multipaxos.client.wire import encode_resp
-from multipaxos.instruments.cli.processes import PROGRAM
+from multipaxos.instruments.cli.server_harness import PROGRAM
 from multipaxos.valkey.child_process import find_program
 from multipaxos.valkey.stored_format import (
     EMPTY_RDB,
@@ -222,7 +222,7 @@ def test_random_writes_survive_a_late_replay(
 ) -> None:
     """The excluded commands have bugs in Valkey or Redis itself, which the manual lists."""
     loses_fields = find_program().known_bug is not None
-    replay_round = Round(
+    replay_round = RandomWriteRound(
         seed=1, without=frozenset({"bitfield", *(FIELD_EXPIRY_COMMANDS if loses_fields else ())})
     )
     next_primary = KeeperProcess(["--config", cluster.config_path, "--name", valkey_name])

@@ -20,7 +20,7 @@ from tests.live import test_valkey
 
 from multipaxos import connect
 from multipaxos.cli import main
-from multipaxos.instruments.cli.processes import ServerProcess, loopback_servers, wait_until
+from multipaxos.instruments.cli.server_harness import ServerProcess, loopback_servers, wait_until
 
 pytestmark = test_valkey.pytestmark
 

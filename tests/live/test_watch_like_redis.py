@@ -12,7 +12,7 @@ import pytest
 from harness.virtual.request_paths import SimulatedStore
 from tests.commands.test_request_paths import MACHINE_COMMANDS
 from tests.live import test_like_redis
-from tests.live.test_like_redis import ROUNDS, RedisConnection, comparable_commands
+from tests.live.test_like_redis import REPETITIONS, RedisConnection, comparable_commands
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import (
     SETUP_COMMANDS,
@@ -63,7 +63,7 @@ def near_noop_commands() -> list[RawCommand]:
     return [command + (b"",) * (command[0] in (b"APPEND", b"SETRANGE")) for command in commands]
 
 
-@pytest.mark.parametrize("seed", range(ROUNDS))
+@pytest.mark.parametrize("seed", range(REPETITIONS))
 def test_the_same_commands_abort_a_watched_transaction_as_in_redis(
     redis: RedisConnection, seed: int
 ) -> None:

@@ -19,7 +19,7 @@ import pytest
 from tests.docs.documents import ROOT, blocks_in
 from tests.live.join_harness import Host
 
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 TOOLS = ("wine", "micromamba", "ld", "ss")
 CAN_RUN = platform.machine() == "x86_64" and all(map(shutil.which, TOOLS))

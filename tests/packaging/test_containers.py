@@ -1,7 +1,7 @@
 """
 The Containerfile, the Compose files and their cluster configuration are valid and consistent.
 
-``check_command`` checks a command line against the CLI's options. ``all_blocks`` returns the
+``assert_valid_command_line`` checks a command line against the CLI's options. ``all_blocks`` returns the
 manual's code blocks. No container engine is needed.
 """
 
@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.docs.commands import check_command
+from tests.docs.commands import assert_valid_command_line
 from tests.docs.documents import ROOT, all_blocks
 
 from multipaxos.configuration.config import ServerConfig, load_config
@@ -60,8 +60,8 @@ def test_each_service_of_the_compose_file_runs_its_server() -> None:
         _, uid, *_ = arguments = shlex.split(service["command"])
         config, state = (volume.split(":") for volume in service["volumes"])
         health = service["healthcheck"]["test"]
-        check_command(f"multipaxos {service['command']}")
-        check_command(shlex.join(health[1:]))
+        assert_valid_command_line(f"multipaxos {service['command']}")
+        assert_valid_command_line(shlex.join(health[1:]))
         assert health[:4] == ["CMD", "multipaxos", "status", uid]
         assert (hosts_of(servers[uid]), ports_of(servers[uid])) == ({name}, PORTS)
         assert (CONTAINER / config[0]).exists()

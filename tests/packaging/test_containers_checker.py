@@ -12,8 +12,8 @@ import pytest
 from tests.docs.documents import ROOT, read
 from tools.containers.checker import Call, check_none_lost, check_writes, measure
 from tools.containers.failure import ScenarioError
-from tools.containers.manual import OPERATE, commands
-from tools.containers.scenarios import FAULT, OUTAGE
+from tools.containers.manual import OPERATIONS_GUIDE, commands
+from tools.containers.scenarios import FAULT_LIMITS, OUTAGE_LIMITS
 
 from multipaxos.joining.peer_list import parse_entry
 
@@ -73,30 +73,30 @@ def test_a_stall_lasts_through_failed_calls() -> None:
     measured = measure(calls(None, 1, None, None, 2), since=0)
 
     assert (measured.failed_at_start, measured.failed, measured.stall_seconds) == (1, 2, 6)
-    assert FAULT.is_broken_by(measured)
-    assert not OUTAGE.is_broken_by(measured)
+    assert FAULT_LIMITS.is_broken_by(measured)
+    assert not OUTAGE_LIMITS.is_broken_by(measured)
 
 
 def test_a_long_stall_is_only_reported() -> None:
     """The failed call ended before *since*, so it does not count."""
     measured = measure(calls(1, None, 2), since=5)
 
-    assert FAULT.verdict(measured).endswith("SLOWER")
-    assert not FAULT.is_broken_by(measured)
+    assert FAULT_LIMITS.verdict(measured).endswith("SLOWER")
+    assert not FAULT_LIMITS.is_broken_by(measured)
 
 
 def test_the_container_tests_cover_each_procedure_of_the_guide() -> None:
-    headings = re.findall(r"(?m)^## (.+)", read(OPERATE))
+    headings = re.findall(r"(?m)^## (.+)", read(OPERATIONS_GUIDE))
     source = (ROOT / "tools/containers/procedures.py").read_text(encoding="utf-8")
 
     assert {*re.findall(r'run_procedure\("(.+)"\)', source)} == {*headings}
     for heading in headings:
-        assert commands(OPERATE, heading, "compose")
-        assert commands(OPERATE, heading, "kubernetes")
+        assert commands(OPERATIONS_GUIDE, heading, "compose")
+        assert commands(OPERATIONS_GUIDE, heading, "kubernetes")
 
 
 def test_the_guide_names_the_pods_servers_correctly() -> None:
     """A server's name includes a hash of its host name, which depends on the Kubernetes Service."""
-    documented = re.findall(r"app-\d-\w{6}", read(OPERATE))
+    documented = re.findall(r"app-\d-\w{6}", read(OPERATIONS_GUIDE))
 
     assert {*documented} == {parse_entry(f"app-{n}.hall-peers", "peers").uid for n in range(5)}

@@ -1,7 +1,7 @@
 """
 Tests of the systemd units for a server, our Redis proxy, and our process that replicates a Valkey.
 
-``check_command`` fails unless its argument is a valid ``multipaxos`` command line.
+``assert_valid_command_line`` fails unless its argument is a valid ``multipaxos`` command line.
 """
 
 import shutil
@@ -11,7 +11,7 @@ from configparser import ConfigParser
 from pathlib import Path
 
 import pytest
-from tests.docs.commands import check_command
+from tests.docs.commands import assert_valid_command_line
 from tests.docs.documents import ROOT
 
 from multipaxos.runtime.process import EXIT_HALTED_PERMANENTLY
@@ -22,7 +22,9 @@ PROXY_UNIT = ROOT / "packaging/systemd/multipaxos-proxy.service"
 
 
 def test_the_proxy_unit_has_a_valid_command() -> None:
-    check_command(PROXY_UNIT.read_text(encoding="utf-8").partition("/bin/")[2].splitlines()[0])
+    assert_valid_command_line(
+        PROXY_UNIT.read_text(encoding="utf-8").partition("/bin/")[2].splitlines()[0]
+    )
 
 
 def test_the_server_unit_is_valid_and_stays_down_after_a_permanent_halt() -> None:
@@ -32,7 +34,7 @@ def test_the_server_unit_is_valid_and_stays_down_after_a_permanent_halt() -> Non
 
     program, _, arguments = service["ExecStart"].replace("%i", "A").partition(" ")
 
-    check_command(f"{Path(program).name} {arguments}")
+    assert_valid_command_line(f"{Path(program).name} {arguments}")
     assert service["RestartPreventExitStatus"] == str(EXIT_HALTED_PERMANENTLY)
     assert f"/var/lib/{service['StateDirectory']}" in arguments
 

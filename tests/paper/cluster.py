@@ -44,12 +44,12 @@ class History:
     """
     A global record of a run, against which the invariants are checked.
 
-    *issued* holds the Accept requests that were sent. *acceptances* includes those that the
+    *sent_accepts* holds the Accept requests that were sent. *acceptances* includes those that the
     acceptor has since replaced.
     """
 
     proposed: set[Value] = field(default_factory=set)
-    issued: list[Accept] = field(default_factory=list)
+    sent_accepts: list[Accept] = field(default_factory=list)
     promised: dict[PeerID, ProposalID] = field(default_factory=dict)
     acceptances: list[Accepted] = field(default_factory=list)
     resolutions: list[Resolution] = field(default_factory=list)
@@ -189,8 +189,8 @@ class Cluster:
             case Resolution():
                 self.history.resolutions.append(reply)
                 return
-            case Accept() if reply not in self.history.issued:
-                self.history.issued.append(reply)
+            case Accept() if reply not in self.history.sent_accepts:
+                self.history.sent_accepts.append(reply)
             case Promise():
                 self.history.promised[uid] = max(
                     reply.proposal_id, self.history.promised.get(uid, reply.proposal_id)

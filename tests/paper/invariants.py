@@ -14,7 +14,7 @@ from tests.paper.cluster import Cluster, History
 from composable_paxos import Accept, AcceptorState, PeerID
 
 
-def check_all(cluster: Cluster) -> None:
+def check_all_invariants(cluster: Cluster) -> None:
     """Check every invariant: an AssertionError names the one that is broken."""
     check_agreement(cluster)
     check_only_proposed_values(cluster.history)
@@ -32,7 +32,7 @@ def check_agreement(cluster: Cluster) -> None:
 
 def check_only_proposed_values(history: History) -> None:
     """OnlyProposedValues, 2.1: only a value that has been proposed may be chosen."""
-    for accept in history.issued:
+    for accept in history.sent_accepts:
         assert accept.value in history.proposed, "OnlyProposedValues: a value nobody proposed"
 
 
@@ -47,7 +47,7 @@ def check_resolved_means_chosen(cluster: Cluster) -> None:
 
 def check_one_value_per_number(history: History) -> None:
     """OneValuePerNumber, 2.2: different proposals have different numbers."""
-    numbers = [accept.proposal_id for accept in history.issued]
+    numbers = [accept.proposal_id for accept in history.sent_accepts]
     assert len(set(numbers)) == len(numbers), "OneValuePerNumber: a number carries two values"
 
 
@@ -70,7 +70,7 @@ def check_promise_kept(cluster: Cluster) -> None:
 def check_p2b(cluster: Cluster) -> None:
     """P2b, 2.2: if v is chosen, every higher-numbered proposal that is issued has value v."""
     for chosen in cluster.history.chosen(cluster.quorums):
-        for accept in cluster.history.issued:
+        for accept in cluster.history.sent_accepts:
             assert accept.proposal_id <= chosen.proposal_id or accept.value == chosen.value, (
                 "P2b: a proposal above the chosen one has another value"
             )
@@ -80,7 +80,7 @@ def check_p2c(cluster: Cluster) -> None:
     """P2c, 2.2: every issued proposal has a quorum that makes its value safe."""
     acceptors = sorted(cluster.quorums.acceptors)
     phase_1_quorum_size = cluster.quorums.promise_size
-    for accept in cluster.history.issued:
+    for accept in cluster.history.sent_accepts:
         assert any(
             quorum_makes_safe(accept, quorum, cluster.history)
             for quorum in itertools.combinations(acceptors, phase_1_quorum_size)

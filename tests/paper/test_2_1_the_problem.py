@@ -7,7 +7,7 @@ of A" is the value that A itself wants to propose.
 """
 
 from tests.paper.cluster import Cluster
-from tests.paper.invariants import check_all
+from tests.paper.invariants import check_all_invariants
 
 from composable_paxos import Accept, Accepted, Prepare, Promise
 
@@ -22,7 +22,7 @@ def test_only_a_proposed_value_is_chosen() -> None:
 
     cluster.prepare("A")
     cluster.deliver_all()
-    issued_without_a_value = list(cluster.history.issued)
+    issued_without_a_value = list(cluster.history.sent_accepts)
     cluster.propose("A", "x")
     cluster.deliver_all()
 
@@ -44,8 +44,8 @@ def test_only_a_single_value_is_chosen() -> None:
         cluster.deliver_all()
 
     assert [cluster.learned(uid) for uid in "ABC"] == ["wish of A"] * 3
-    assert [accept.value for accept in cluster.history.issued] == ["wish of A"] * 3
-    check_all(cluster)
+    assert [accept.value for accept in cluster.history.sent_accepts] == ["wish of A"] * 3
+    check_all_invariants(cluster)
 
 
 def test_a_server_learns_only_what_is_chosen() -> None:
@@ -86,7 +86,7 @@ def test_messages_may_be_duplicated() -> None:
         assert cluster.servers[envelope.receiver].state == after_first_delivery
         assert after_first_delivery.promised_id >= states[envelope.receiver].promised_id
 
-    assert cluster.history.issued == [
+    assert cluster.history.sent_accepts == [
         Accept(proposal_id=cluster.servers["A"].proposal_id, value="x")
     ]
     assert [cluster.learned(uid) for uid in "ABC"] == ["x", "x", "x"]
@@ -110,7 +110,7 @@ def test_messages_may_be_lost() -> None:
     cluster.retransmit("A")
     cluster.deliver_all()
 
-    assert len(cluster.history.issued) == 1
+    assert len(cluster.history.sent_accepts) == 1
     assert [cluster.learned(uid) for uid in "ABC"] == ["x", "x", "x"]
 
 
@@ -152,4 +152,4 @@ def test_servers_may_restart() -> None:
 
     assert cluster.chosen_values == {"x"}
     assert [cluster.learned(uid) for uid in "ABC"] == ["x", "x", "x"]
-    check_all(cluster)
+    check_all_invariants(cluster)

@@ -11,7 +11,7 @@ next proposal number exceed the given number.
 
 import pytest
 from tests.paper.cluster import Cluster
-from tests.paper.invariants import check_all, check_p2b, check_p2c
+from tests.paper.invariants import check_all_invariants, check_p2b, check_p2c
 
 from composable_paxos import (
     LOWEST,
@@ -198,7 +198,7 @@ def test_p2b_every_higher_issued_proposal_has_the_chosen_value() -> None:
         cluster.prepare("C")
         cluster.deliver_all("C" + others)
 
-        assert [accept.value for accept in cluster.history.issued] == ["x", "x"]
+        assert [accept.value for accept in cluster.history.sent_accepts] == ["x", "x"]
         check_p2b(cluster)
 
 
@@ -275,7 +275,7 @@ def test_p2c_acceptances_outside_the_majority_do_not_bind() -> None:
     cluster.deliver("B->C", Promise)
     cluster.deliver("A->C", Promise)
 
-    assert [accept.value for accept in cluster.history.issued] == ["x", "z"]
+    assert [accept.value for accept in cluster.history.sent_accepts] == ["x", "z"]
     check_p2c(cluster)
 
 
@@ -304,7 +304,7 @@ def test_a_promise_controls_the_future_instead_of_predicting_it() -> None:
 
     assert len(cluster.messages_in_flight(Nack)) == 2
     assert cluster.chosen_values == {"z"}
-    check_all(cluster)
+    check_all_invariants(cluster)
 
 
 # ----------------------------------------------------------------------------------------- phase 1
@@ -398,13 +398,13 @@ def test_phase_2a_waits_for_a_majority_of_promises() -> None:
     )
     for _ in range(3):
         cluster.deliver_envelope(promise, duplicate=True)
-    issued_at_two_promises = list(cluster.history.issued)
+    issued_at_two_promises = list(cluster.history.sent_accepts)
 
     cluster.deliver("A->C", Prepare)
     cluster.deliver("C->A", Promise)
 
     assert issued_at_two_promises == []
-    assert cluster.history.issued == [Accept(proposal_id=ProposalID(1, "A"), value="x")]
+    assert cluster.history.sent_accepts == [Accept(proposal_id=ProposalID(1, "A"), value="x")]
 
 
 def test_phase_2a_any_value_if_no_proposal_was_reported() -> None:
@@ -438,7 +438,7 @@ def test_phase_2a_the_accept_may_go_to_acceptors_that_did_not_promise() -> None:
     cluster.deliver("A->C", Accept)
 
     assert cluster.history.promised.keys() == {"A", "B"}
-    assert cluster.history.accepted_by(cluster.history.issued[0]) == {"A", "C"}
+    assert cluster.history.accepted_by(cluster.history.sent_accepts[0]) == {"A", "C"}
     assert cluster.chosen_values == {"x"}
 
 
@@ -458,7 +458,7 @@ def test_phase_2b_accepts_unless_a_higher_prepare_was_answered() -> None:
     cluster.deliver("A->B", Accept)
     cluster.deliver("A->C", Accept)
 
-    assert cluster.history.accepted_by(cluster.history.issued[0]) == {"A", "C"}
+    assert cluster.history.accepted_by(cluster.history.sent_accepts[0]) == {"A", "C"}
     assert cluster.messages_in_flight(Nack) == [
         Nack(acceptor="B", proposal_id=ProposalID(1, "A"), promised_id=ProposalID(2, "B"))
     ]
@@ -482,7 +482,7 @@ def test_an_acceptor_may_ignore_any_request() -> None:
 
     assert cluster.chosen_values == {"x"}
     assert cluster.servers["C"].state == AcceptorState()
-    check_all(cluster)
+    check_all_invariants(cluster)
 
 
 def test_a_refusal_tells_the_proposer_and_changes_nothing_else() -> None:
@@ -544,12 +544,12 @@ def test_a_proposer_may_abandon_its_proposal_at_any_time() -> None:
 
     cluster.deliver("B->A", Promise)
     cluster.deliver("C->A", Promise)
-    issued_on_old_promises = list(cluster.history.issued)
+    issued_on_old_promises = list(cluster.history.sent_accepts)
     cluster.deliver_all()
 
     assert abandoned < current
     assert issued_on_old_promises == []
-    assert cluster.history.issued == [Accept(proposal_id=current, value="x")]
+    assert cluster.history.sent_accepts == [Accept(proposal_id=current, value="x")]
     assert cluster.chosen_values == {"x"}
 
 
@@ -567,11 +567,11 @@ def test_a_crashed_proposer_may_forget_its_proposal() -> None:
     cluster.restart("A")
     cluster.propose("A", "w")
     cluster.deliver("B->A", Promise)
-    issued_on_old_promises = list(cluster.history.issued)
+    issued_on_old_promises = list(cluster.history.sent_accepts)
     current = cluster.prepare("A")
     cluster.deliver_all()
 
     assert issued_on_old_promises == []
     assert forgotten < current
     assert cluster.chosen_values == {"w"}
-    check_all(cluster)
+    check_all_invariants(cluster)

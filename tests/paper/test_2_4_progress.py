@@ -7,7 +7,7 @@ makes a server's next proposal number exceed the given number.
 """
 
 from tests.paper.cluster import Cluster
-from tests.paper.invariants import check_all
+from tests.paper.invariants import check_all_invariants
 
 from composable_paxos import Accept, Nack, Prepare, Promise
 
@@ -33,10 +33,10 @@ def test_two_proposers_can_preempt_each_other_for_ever() -> None:
         cluster.deliver(f"B->{rival}", Nack)
 
     assert rounds == sorted(set(rounds))
-    assert [accept.proposal_id for accept in cluster.history.issued] == rounds
+    assert [accept.proposal_id for accept in cluster.history.sent_accepts] == rounds
     assert not any(accepted.acceptor == "B" for accepted in cluster.history.acceptances)
     assert cluster.chosen_values == set()
-    check_all(cluster)
+    check_all_invariants(cluster)
 
 
 def test_a_single_distinguished_proposer_succeeds() -> None:
@@ -110,5 +110,5 @@ def test_one_refusal_does_not_make_a_proposer_give_up() -> None:
     cluster.deliver("B->A", Promise)
     cluster.deliver("A->B", Accept)
 
-    assert len(cluster.history.issued) == 1
+    assert len(cluster.history.sent_accepts) == 1
     assert cluster.chosen_values == {"x"}

@@ -9,7 +9,7 @@ stands for "none". "1.A" is proposal number 1 of server A.
 
 import pytest
 from tests.paper.cluster import Cluster
-from tests.paper.invariants import check_all
+from tests.paper.invariants import check_all_invariants
 
 from composable_paxos import (
     LOWEST,
@@ -105,9 +105,9 @@ def test_a_number_tried_before_a_crash_carries_no_second_value_after_it() -> Non
     cluster.deliver_all()
 
     assert accepted_by_itself == LOWEST
-    assert [str(accept.proposal_id) for accept in cluster.history.issued] == ["1.A", "2.A"]
+    assert [str(accept.proposal_id) for accept in cluster.history.sent_accepts] == ["1.A", "2.A"]
     assert len(cluster.chosen_values) == 1
-    check_all(cluster)
+    check_all_invariants(cluster)
 
 
 @pytest.mark.parametrize(
@@ -151,4 +151,4 @@ def test_everything_that_must_survive_is_in_the_acceptors_state() -> None:
                 cluster.restart(other)
 
     assert cluster.chosen_values == {"wish of A"}
-    check_all(cluster)
+    check_all_invariants(cluster)

@@ -13,7 +13,7 @@ import pytest
 from tests.paper.cluster import Cluster
 from tests.paper.invariants import (
     check_agreement,
-    check_all,
+    check_all_invariants,
     check_one_value_per_number,
     check_p2c,
 )
@@ -49,7 +49,7 @@ def test_the_leader_gets_a_value_chosen_without_phase_1() -> None:
     assert prepares == []
     assert cluster.history.promised == {}
     assert [cluster.learned(uid) for uid in "ABC"] == ["x", "x", "x"]
-    check_all(cluster)
+    check_all_invariants(cluster)
 
 
 def test_other_proposers_stay_above_the_reserved_number() -> None:
@@ -83,7 +83,7 @@ def test_an_ordinary_proposer_takes_over_the_leaders_value() -> None:
 
     assert cluster.chosen_values == {"x"}
     assert cluster.learned("C") == "x"
-    check_all(cluster)
+    check_all_invariants(cluster)
 
 
 def test_an_ordinary_promise_shuts_the_leader_out() -> None:
@@ -105,7 +105,7 @@ def test_an_ordinary_promise_shuts_the_leader_out() -> None:
 
     assert cluster.history.accepted_by(Accept(proposal_id=RESERVED, value="x")) == {"A"}
     assert cluster.chosen_values == {"z"}
-    check_all(cluster)
+    check_all_invariants(cluster)
 
 
 def test_the_leader_goes_on_with_phase_1_when_refused() -> None:
@@ -126,7 +126,7 @@ def test_the_leader_goes_on_with_phase_1_when_refused() -> None:
     assert cluster.servers["A"].proposal_id == ProposalID(3, "A")
     assert cluster.chosen_values == {"z"}
     assert cluster.learned("A") == "z"
-    check_all(cluster)
+    check_all_invariants(cluster)
 
 
 def test_the_leader_uses_its_number_for_one_value() -> None:

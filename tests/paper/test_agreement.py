@@ -14,7 +14,7 @@ from random import Random
 
 import pytest
 from tests.paper.cluster import Cluster
-from tests.paper.invariants import check_all
+from tests.paper.invariants import check_all_invariants
 from typing_extensions import override
 
 from composable_paxos import (
@@ -55,7 +55,7 @@ class Schedule:
                 server_actions[step](self.random.choice("ABC"))
             else:
                 network_actions[step - len(server_actions)]()
-            check_all(self.cluster)
+            check_all_invariants(self.cluster)
 
     def restart(self, uid: PeerID) -> None:
         """Restart a server from its saved state, and give it a new value to propose."""
@@ -97,7 +97,9 @@ def test_no_schedule_breaks_an_invariant() -> None:
 
     with_a_choice = [run for run in runs if run.chosen_values]
     assert with_a_choice
-    assert any(len({a.proposal_id.uid for a in run.history.issued}) > 1 for run in with_a_choice)
+    assert any(
+        len({a.proposal_id.uid for a in run.history.sent_accepts}) > 1 for run in with_a_choice
+    )
     assert any(run.history.resolutions for run in with_a_choice)
 
 

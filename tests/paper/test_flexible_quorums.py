@@ -13,7 +13,7 @@ import itertools
 
 import pytest
 from tests.paper.cluster import Cluster
-from tests.paper.invariants import check_all
+from tests.paper.invariants import check_all_invariants
 
 from composable_paxos import Accept, Prepare, Quorums
 
@@ -66,7 +66,7 @@ def test_one_acceptance_chooses_where_all_must_promise() -> None:
     cluster.prepare("A")
     cluster.deliver("A->B", Prepare)
     cluster.deliver_all("AB")
-    at_two_promises = list(cluster.history.issued)
+    at_two_promises = list(cluster.history.sent_accepts)
     cluster.deliver_all()
     cluster.propose("C", "z")
     cluster.prepare("C")
@@ -74,15 +74,15 @@ def test_one_acceptance_chooses_where_all_must_promise() -> None:
 
     assert at_two_promises == []
     assert cluster.chosen_values == {"x"}
-    assert [accept.value for accept in cluster.history.issued] == ["x", "x"]
-    check_all(cluster)
+    assert [accept.value for accept in cluster.history.sent_accepts] == ["x", "x"]
+    check_all_invariants(cluster)
 
 
 def test_one_promise_suffices_where_all_must_accept() -> None:
     cluster = Cluster(quorums=flexible_quorums("ABC", promises=1, acceptances=3))
     cluster.propose("A", "x")
     cluster.prepare("A")
-    issued_at_once = list(cluster.history.issued)
+    issued_at_once = list(cluster.history.sent_accepts)
     cluster.deliver("A->B", Accept)
     chosen_at_two = cluster.chosen_values
 
@@ -103,12 +103,12 @@ def test_half_of_the_acceptors_may_choose_if_more_than_half_promised() -> None:
         cluster.deliver("A->C", Prepare)
         cluster.deliver_all("AC")
         cluster.lose_all()
-        assert cluster.history.accepted_by(cluster.history.issued[0]) == {"A", "C"}
+        assert cluster.history.accepted_by(cluster.history.sent_accepts[0]) == {"A", "C"}
         proposer = next(uid for uid in "DC" if uid not in others)
         cluster.propose(proposer, "z")
 
         cluster.prepare(proposer)
         cluster.deliver_all(proposer + others)
 
-        assert [accept.value for accept in cluster.history.issued] == ["x", "x"]
-        check_all(cluster)
+        assert [accept.value for accept in cluster.history.sent_accepts] == ["x", "x"]
+        check_all_invariants(cluster)

@@ -210,7 +210,7 @@ def test_a_lost_answer_does_not_cost_the_leader_key(
     assert a.attempt_to_acquire_leader()
     assert a.delete_leader(LEADER)
     # All requests use one client id.
-    assert len({proposal[0] for proposal in cluster.servers[SERVER].proposals()}) == 1
+    assert len({proposal[0] for proposal in cluster.servers[SERVER].received_proposals()}) == 1
 
 
 @pytest.mark.parametrize("restarts", [True, False])

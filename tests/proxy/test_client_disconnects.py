@@ -45,7 +45,7 @@ def lose_all_servers(cluster: Cluster, harness: ProxyHarness) -> None:
 
 def elements_after_recovery(cluster: Cluster, harness: ProxyHarness) -> set[str]:
     """Make the servers reachable again, and return the elements that end up in the list."""
-    harness.dead.clear()
+    harness.down_servers.clear()
     cluster.run(3)
     return {*cluster.ask("LRANGE q 0 -1")}
 

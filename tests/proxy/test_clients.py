@@ -37,7 +37,7 @@ from multipaxos.front_end.commands.script_sources import script_digest
 from multipaxos.front_end.login_throttle import DELAY_SECONDS, UNDELAYED_FAILURES_MAX
 from multipaxos.front_end.port import channels
 from multipaxos.machines.keyspace.databases import qualify_key
-from multipaxos.machines.pipelines import expect, pack_conditional
+from multipaxos.machines.pipelines import expect, pack_conditional_transaction
 from multipaxos.runtime.serving import proxy_connection
 
 USERS = {"ann": make_user(write=("ann/",)), "bob": make_user(write=("",))}
@@ -215,8 +215,8 @@ def test_a_server_trusts_a_proxy_no_more_than_a_client(
         ("FINGERPRINT", qualify_key(1, "ann/key")),
         ("SET", qualify_key(1, "ann/key"), "x"),
         ("PIPELINE", "9"),
-        pack_conditional([expect(("GET", "bob/key"), "secret")], []),
-        pack_conditional([("REPLY", "", "")], [("SET", "ann/key", "x")]),
+        pack_conditional_transaction([expect(("GET", "bob/key"), "secret")], []),
+        pack_conditional_transaction([("REPLY", "", "")], [("SET", "ann/key", "x")]),
         encode_script_request(
             ScriptRequest([ScriptCall(DIGEST, key_count=0, arguments=[])], conditions=[], resp=2)
         ),
@@ -286,12 +286,12 @@ def test_the_proxy_refuses_commands_until_the_cluster_is_upgraded(
 
 def test_the_proxy_may_start_before_the_servers(auth_server: ServerWithUsers) -> None:
     harness = ProxyHarness(auth_server)
-    harness.dead.add("A")
+    harness.down_servers.add("A")
     early = harness.connect("AUTH bob pw")
     auth_server.run(TIMEOUT_SECONDS + 1)
     later = harness.connect("AUTH bob pw", "INCR n")
 
-    harness.dead.clear()
+    harness.down_servers.clear()
     auth_server.run(2)
 
     assert (reply_codes(early.read()), later.read()) == (["-CLUSTERDOWN"], ["OK", 1])

@@ -48,7 +48,7 @@ def test_a_command_takes_effect_once_within_two_seconds_of_a_failure(
     assert [client.ask("INCR", "n"), client.ask("INCR", "n")] == [1, 2]
     assert cluster.reactor.seconds() - started_at < 2
     cluster.cut_off.clear()
-    harness.dead.clear()
+    harness.down_servers.clear()
     harness.unfreeze()
     cluster.run(2)
     assert client.ask("GET", "n") == "2"
@@ -286,7 +286,7 @@ def test_subscribers_wait_for_a_server_that_is_briefly_away(
 
     harness.kill(harness.current_server)
     cluster.run(0.2)
-    harness.dead.clear()
+    harness.down_servers.clear()
     harness.cannot_send.clear()
     cluster.run(3)
 

@@ -271,7 +271,7 @@ def test_replies_survive_a_chunked_snapshot_and_a_restart(
         harness.ask("GETDEL a")
         harness.proxy.close()
         cluster.run(1)
-        cluster.forget_links()
+        cluster.discard_recent_links()
         cluster.cut_off.clear()
         cluster.run(3)
         assert len({*map(len, cluster.links.values())}) == 2

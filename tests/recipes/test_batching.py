@@ -26,13 +26,16 @@ def test_an_uncontended_lock_takes_two_commands_that_are_batched_across_tasks() 
 
         await lock_and_unlock(0)
         command_names = [
-            name for _client, _sequence, _earliest_link, name, *_ in cluster.servers[A].proposals()
+            name
+            for _client, _sequence, _earliest_link, name, *_ in cluster.servers[
+                A
+            ].received_proposals()
         ]
         assert command_names == ["ACQUIRE", "RELEASE"]
 
         await asyncio.gather(*map(lock_and_unlock, range(CONCURRENT_CALLS_MAX)))
 
-        assert len(cluster.servers[A].proposals()) < CONCURRENT_CALLS_MAX / 2
+        assert len(cluster.servers[A].received_proposals()) < CONCURRENT_CALLS_MAX / 2
         assert await store.keys() == []
 
     run_with_cluster(main, timeout_seconds=200)
@@ -57,7 +60,7 @@ def test_a_renewal_overtakes_a_thousand_hung_calls() -> None:
             lambda job: held_lock.leases.renew(held_lock.leases.held_leases, job)
         )
 
-        assert "PEXPIRE" in server.proposals()[-1]
+        assert "PEXPIRE" in server.received_proposals()[-1]
         assert len(store._pool.sessions) == CONCURRENT_CALLS_MAX + 1  # noqa: SLF001 - its connections
         for task in hung_calls:
             task.cancel()

@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 from tests.client.fake_cluster import SocketCluster
-from tests.client.forked import FORK_MARKS, run_in_child
+from tests.client.forked import FORKING_TEST_MARKS, run_in_child
 from tests.recipes.simulation import RecipeSimulation
 from tests.recipes.test_threads import LONG_SECONDS, join_recipe_threads, store
 
@@ -29,7 +29,7 @@ from multipaxos.recipes import AsyncElection, Election, Session, election
 
 __all__ = ["store"]
 
-pytestmark = FORK_MARKS
+pytestmark = FORKING_TEST_MARKS
 
 
 class Candidate:

@@ -19,7 +19,7 @@ from tests.recipes.simulation import BackgroundCall, RecipeSimulation
 
 from multipaxos.recipes import AsyncLock, AsyncReadLock, AsyncSession, LockLostError
 from multipaxos.recipes.execution.calls import GRACE_SECONDS
-from multipaxos.recipes.leasing.leases import TICK_SECONDS_MAX
+from multipaxos.recipes.leasing.leases import RENEWAL_ALIGNMENT_SECONDS_MAX
 from multipaxos.recipes.leasing.lock_record import LockRecord, parse_holder
 from multipaxos.recipes.locking.legacy_locks import LEGACY_LEASE_SECONDS
 from multipaxos.recipes.locking.lock_handoff import LockHandoff
@@ -317,7 +317,13 @@ def test_waiters_align_their_renewals_regardless_of_arrival_time(
     calls = [call for call in simulation.cluster.calls.values() if call.called_at > started_at]
     renewal_times = [call.called_at for call in calls if "PEXPIRE" in call.command]
     assert 31 * 4 <= len(renewal_times) <= 31 * 5
-    assert max(abs(remainder(renewed_at, TICK_SECONDS_MAX)) for renewed_at in renewal_times) < 0.04
+    assert (
+        max(
+            abs(remainder(renewed_at, RENEWAL_ALIGNMENT_SECONDS_MAX))
+            for renewed_at in renewal_times
+        )
+        < 0.04
+    )
 
 
 def test_a_standby_waits_through_an_outage(simulation: RecipeSimulation) -> None:

@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 from tests.client.fake_cluster import SocketCluster
-from tests.client.forked import FORK_MARKS, run_in_child
+from tests.client.forked import FORKING_TEST_MARKS, run_in_child
 
 from multipaxos import Value, connect, recipes
 from multipaxos.client import ClosedError, Watch
@@ -46,7 +46,7 @@ from multipaxos.recipes import (
 from multipaxos.recipes.execution import thread_runner
 from multipaxos.recipes.locking import lock_handoff
 
-pytestmark = FORK_MARKS
+pytestmark = FORKING_TEST_MARKS
 
 LONG_SECONDS = 3600.0
 """A lease or timeout that does not expire even on a busy machine."""

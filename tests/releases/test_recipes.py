@@ -3,7 +3,7 @@ Tests on real servers that the recipes still behave as earlier releases document
 
 Recipes are client-side locks, elections, queues and the like. Each release's file
 ``recipes.program`` has test functions that passed with that release. They take a client (class
-``Value``) and the servers' addresses. ``FORK_MARKS`` are the pytest marks for tests that fork.
+``Value``) and the servers' addresses. ``FORKING_TEST_MARKS`` are the pytest marks for tests that fork.
 """
 
 import runpy
@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 from harness.live.cluster import WAIT_SECONDS_MAX, running_quiet_cluster
-from tests.client.forked import FORK_MARKS
+from tests.client.forked import FORKING_TEST_MARKS
 
 from multipaxos import Value, connect
 
-pytestmark = [pytest.mark.live, *FORK_MARKS]
+pytestmark = [pytest.mark.live, *FORKING_TEST_MARKS]
 
 DOCUMENTED_BEHAVIOURS = [
     pytest.param(function, id=f"{path.parent.name} {name}")

@@ -250,7 +250,7 @@ class MessengerHarness:
 
     def send_probe(self, uid: str) -> None:
         """Ask *uid* for its position, as a real server would."""
-        self.messenger.send(replace(from_a(WhereAreYou(birth="4f1c")), receiver=uid))
+        self.messenger.send(replace(envelope_from_a(WhereAreYou(birth="4f1c")), receiver=uid))
 
     def receive(self, envelope: Envelope, address: tuple[str, int] = B_ADDRESS) -> None:
         """Deliver *envelope* as a datagram from *address*."""
@@ -268,7 +268,7 @@ class MessengerHarness:
         return self.reactor.attempts[-1]
 
 
-def to_a(message: Any = None, **fields: Any) -> Envelope:
+def envelope_to_a(message: Any = None, **fields: Any) -> Envelope:
     """Return an envelope from B to A."""
     envelope = Envelope(
         cluster="main",
@@ -281,6 +281,6 @@ def to_a(message: Any = None, **fields: Any) -> Envelope:
     return replace(envelope, **fields)
 
 
-def from_a(message: Any = None, **fields: Any) -> Envelope:
+def envelope_from_a(message: Any = None, **fields: Any) -> Envelope:
     """Return an envelope from A to B."""
-    return replace(to_a(message), sender="A", receiver="B", **fields)
+    return replace(envelope_to_a(message), sender="A", receiver="B", **fields)

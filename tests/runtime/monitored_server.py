@@ -43,7 +43,7 @@ class MonitoredServer:
             options={"directory": directory, "metrics": Address(host="127.0.0.1", port=9101)},
             settings=Settings(founding_grace_seconds=0),  # Bootstrap the cluster without delay.
         )
-        cluster.may_halt = True
+        cluster.allows_server_halts = True
         self.node: Any = cluster.build("A")
         self.disk = cluster.disks["A"]
         self.peer_silence_seconds: dict[str, float | None] = {}
@@ -54,7 +54,7 @@ class MonitoredServer:
     def __getattr__(self, name: str) -> Any:
         return getattr(self.node, name)
 
-    def samples(self) -> dict[str, float]:
+    def metric_values(self) -> dict[str, float]:
         """Return the current values of the server's metrics."""
         return samples(self.metrics)
 

@@ -88,7 +88,7 @@ def command_link(*arguments: str, client: str = "c", sequence: int = 1) -> Updat
     return Updates(updates=(Update(request_id=request_id, command=arguments, since=0),))
 
 
-def set_link(key: str, value: str, *, client: str = "c", sequence: int = 1) -> Updates:
+def link_with_set(key: str, value: str, *, client: str = "c", sequence: int = 1) -> Updates:
     """Return a link that sets *key*."""
     return command_link("SET", key, value, client=client, sequence=sequence)
 

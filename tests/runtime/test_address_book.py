@@ -4,7 +4,7 @@ Tests of which peer addresses a server uses and accepts when its sources disagre
 Addresses come from the configuration file, from the membership in the chain, and from incoming
 messages. An unknown sender must first answer a probe (``WhereAreYou``) with ``IAmAt``.
 
-``MessengerHarness`` runs server A's networking on fake sockets; ``to_a`` and ``from_a`` build
+``MessengerHarness`` runs server A's networking on fake sockets; ``envelope_to_a`` and ``envelope_from_a`` build
 messages between A and B. A *position* is a chain id and the number of the next link (``instance``).
 A ``birth`` is an incarnation id, which is empty for a member that has yet to join. A ``newborn``
 server has no chain, ``founding`` is link 0, and ``founders`` are the initial members.
@@ -14,8 +14,8 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from tests.chain.support import CHAIN_ID, CLUSTER_CONFIG, LEGACY_LINK_0
-from tests.runtime.fake_sockets import B_ADDRESS, MessengerHarness, from_a, to_a
+from tests.chain.support import CHAIN_ID, CLUSTER_CONFIG, LINK_0_WITHOUT_SETTINGS
+from tests.runtime.fake_sockets import B_ADDRESS, MessengerHarness, envelope_from_a, envelope_to_a
 from tests.runtime.test_peer_tcp import framed
 
 from multipaxos.chain.messages import Envelope, IAmAt, Sync, WhereAreYou
@@ -43,13 +43,13 @@ def move_b(server: MessengerHarness, *, birth: str = "new", peer: str = "10.0.0.
 def sync_from_b(**fields: Any) -> Envelope:
     """Return a position report from B, by default at the same link as A."""
     # `votes_from` is the first link on which the sender may vote.
-    return to_a(Sync(votes_from=0), **{"chain_id": CHAIN_ID, "instance": 5, **fields})
+    return envelope_to_a(Sync(votes_from=0), **{"chain_id": CHAIN_ID, "instance": 5, **fields})
 
 
 def destinations(server: MessengerHarness, uid: str = "B") -> list[SocketAddress]:
     """Return where a message to *uid* goes."""
     server.reactor.sent_datagrams.clear()
-    server.messenger.send(replace(from_a(), receiver=uid))
+    server.messenger.send(replace(envelope_from_a(), receiver=uid))
     return [address for _, address in server.reactor.sent_datagrams]
 
 
@@ -63,7 +63,7 @@ def probe_reply(server: MessengerHarness, first: Envelope) -> Envelope:
         newborn=False,
         may_have_voted_on=first.instance,
         founders=(),
-        founding=LEGACY_LINK_0,
+        founding=LINK_0_WITHOUT_SETTINGS,
     )
     return replace(first, message=reply)
 

@@ -45,8 +45,8 @@ def test_a_state_near_its_quota_or_the_memory_limit_raises_an_alarm(tmp_path: Pa
 
     server.driver.submit(RequestID("c", 3), ("SET", "k", "x" * 900_000))
     assert [*server.alarms()] == ["MultipaxosQuotaNearlyReached"]
-    assert server.samples()["quota_bytes"] == 2**20
-    assert server.samples()["quota_used_bytes"] == 900_129
+    assert server.metric_values()["quota_bytes"] == 2**20
+    assert server.metric_values()["quota_used_bytes"] == 900_129
     server.requests.admission.headroom.state_bytes_max = 2**20
 
     message = "has a state of 0.9 MiB, and memory for one of 1 MiB"
@@ -151,7 +151,7 @@ def test_an_unusable_changed_file_raises_an_alarm(tmp_path: Path) -> None:
             "could not reload a changed file: cluster_key_file: line 2 of keys is no key"
         )
     }
-    assert server.samples()["files_refused"] == 1
+    assert server.metric_values()["files_refused"] == 1
 
 
 @pytest.mark.parametrize(

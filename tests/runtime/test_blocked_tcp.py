@@ -2,18 +2,18 @@
 Tests that a peer is treated as unreachable if UDP reaches it but TCP does not.
 
 Servers send small messages over UDP, and large messages over TCP. ``MessengerHarness`` runs server
-A's networking on fake sockets; ``to_a`` and ``from_a`` build messages between A and B. ``catch_up``
+A's networking on fake sockets; ``envelope_to_a`` and ``envelope_from_a`` build messages between A and B. ``snapshot_message``
 builds a message of about the given size.
 """
 
 import pytest
-from tests.runtime.fake_sockets import MessengerHarness, from_a, to_a
-from tests.runtime.test_peer_tcp import catch_up, read_frames
+from tests.runtime.fake_sockets import MessengerHarness, envelope_from_a, envelope_to_a
+from tests.runtime.test_peer_tcp import read_frames, snapshot_message
 from twisted.internet.error import ConnectError, ConnectionDone
 from twisted.python.failure import Failure
 
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.peers.blocked_tcp import FORGET_SECONDS
+from multipaxos.runtime.peers.blocked_tcp import FORGET_FAILURES_AFTER_SECONDS
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 
 
@@ -21,8 +21,8 @@ def fail_to_connect(server: MessengerHarness, times: int, *, udp_works: bool) ->
     """Fail *times* to send a large message to B, waiting out the retry delay each time."""
     for _ in range(times):
         if udp_works:
-            server.receive(to_a())
-        server.messenger.send(catch_up(100_000))
+            server.receive(envelope_to_a())
+        server.messenger.send(snapshot_message(100_000))
         server.last_attempt.fail()
         server.reactor.advance(RETRY_SECONDS_MAX)
 
@@ -30,7 +30,7 @@ def fail_to_connect(server: MessengerHarness, times: int, *, udp_works: bool) ->
 def sends_datagrams(server: MessengerHarness) -> bool:
     """Send a small message to B, and return whether it went over UDP."""
     server.reactor.sent_datagrams.clear()
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
     return bool(server.reactor.sent_datagrams)
 
 
@@ -47,7 +47,9 @@ def test_a_peer_with_blocked_tcp_gets_no_datagrams_until_it_accepts_a_connection
     fail_to_connect(server, 10, udp_works=udp_keeps_working)
 
     assert not sends_datagrams(server)
-    assert read_frames(server.last_attempt.succeed().drain()) == [encode_envelope(from_a())]
+    assert read_frames(server.last_attempt.succeed().drain()) == [
+        encode_envelope(envelope_from_a())
+    ]
     assert sends_datagrams(server)
     assert reports == [("B", True), ("B", False)]
 
@@ -58,7 +60,7 @@ def test_a_connect_error_is_reported_without_a_traceback() -> None:
     reports = []
     server.messenger.blocked_tcp.on_change = lambda _, why: reports.append(why)
     fail_to_connect(server, 5, udp_works=True)
-    server.messenger.send(catch_up(100_000))
+    server.messenger.send(snapshot_message(100_000))
 
     nested = Failure(ConnectError(string=Failure(ConnectionDone())))
     server.last_attempt.factory.clientConnectionFailed(server.last_attempt, nested)
@@ -83,6 +85,6 @@ def test_failures_far_apart_are_not_added_up() -> None:
 
     for _ in range(3):
         fail_to_connect(server, 2, udp_works=True)
-        server.reactor.advance(FORGET_SECONDS)
+        server.reactor.advance(FORGET_FAILURES_AFTER_SECONDS)
 
     assert sends_datagrams(server)

@@ -17,7 +17,7 @@ import pytest
 from harness.virtual import clients
 from harness.virtual.manual_server import ManualServer
 from immutables import Map
-from tests.chain.support import CLUSTER_CONFIG, link_of, request
+from tests.chain.support import CLUSTER_CONFIG, link_with_updates, make_request_id
 from typing_extensions import override
 
 from multipaxos.chain.effects import AppliedCommands, Changes
@@ -342,7 +342,9 @@ def test_the_pages_that_links_replaced_count_towards_the_limit(
 
     for number in range(1, 11):
         command = ("SADD", "set", *(f"{number}.{index}" for index in range(10)))
-        link = link_of(Update(request_id=request(number), command=command, since=1))
+        link = link_with_updates(
+            Update(request_id=make_request_id(number), command=command, since=1)
+        )
         effect = apply_link(snapshot, number, link, machine=machine, sessions_max=9)
         snapshot = effect.snapshot
         log.record(*effect.changes)
@@ -362,7 +364,7 @@ def test_the_commands_of_a_link_that_flushes_are_not_read_again(
         "TRANSACTION",
         *(argument for write in writes for argument in (str(len(write)), *write)),
     )
-    link = link_of(Update(request_id=request(1), command=reload, since=1))
+    link = link_with_updates(Update(request_id=make_request_id(1), command=reload, since=1))
     before = Snapshot(value=Map(old="1"), charter=charter)
     effect = apply_link(before, 1, link, machine=machine, sessions_max=9)
 

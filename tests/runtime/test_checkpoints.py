@@ -5,7 +5,7 @@ The storage appends each decided link, and only occasionally writes a checkpoint
 whole state). Loading replays the links after the checkpoint.
 
 A Save is one atomic write of the durable state; ``save_after`` builds the Save that follows some
-decided links, and ``set_link`` builds a link with one SET. In a state, ``instance`` is the number
+decided links, and ``link_with_set`` builds a link with one SET. In a state, ``instance`` is the number
 of the first undecided link, and ``votes_from`` is the first link on which the server may vote.
 ``MULTIPAXOS RULES SET`` changes a replicated setting.
 """
@@ -25,11 +25,11 @@ from tests.runtime.saves import (
     MACHINE,
     command_link,
     initial_state,
+    link_with_set,
     query_rows,
     reload_state,
     save_after,
     save_links,
-    set_link,
     sqlite_storage,
     with_accepted,
 )
@@ -58,7 +58,7 @@ def checkpoint_link(directory: Path) -> int:
 
 def test_saving_a_link_does_not_rewrite_the_snapshot(tmp_path: Path) -> None:
     """The cost of a write must not grow with the number of keys."""
-    state = save_links(tmp_path, [set_link(f"k{n}", "v", sequence=n + 1) for n in range(50)])
+    state = save_links(tmp_path, [link_with_set(f"k{n}", "v", sequence=n + 1) for n in range(50)])
 
     assert checkpoint_link(tmp_path) == 0
     assert reload_state(tmp_path) == state
@@ -67,7 +67,7 @@ def test_saving_a_link_does_not_rewrite_the_snapshot(tmp_path: Path) -> None:
 
 def test_the_snapshot_is_rewritten_when_the_links_exceed_its_size(tmp_path: Path) -> None:
     """Otherwise each restart would have more links to replay."""
-    links = [set_link(f"k{n % 4}", str(n) * 15_000, sequence=n + 1) for n in range(90)]
+    links = [link_with_set(f"k{n % 4}", str(n) * 15_000, sequence=n + 1) for n in range(90)]
 
     state = save_links(tmp_path, links, history_max=5)
 
@@ -82,7 +82,7 @@ def test_flushing_many_keys_writes_only_what_is_left(tmp_path: Path) -> None:
         INITIAL_CONFIG_LINK,
         command_link("MSET", *pairs),
         command_link("FLUSHDB", sequence=2),
-        set_link("a", "1", sequence=3),
+        link_with_set("a", "1", sequence=3),
     ]
 
     state = save_links(tmp_path, links)
@@ -97,7 +97,7 @@ def test_a_change_of_members_or_settings_needs_no_checkpoint(tmp_path: Path) -> 
     """A checkpoint compares all entries, which only a new state machine version can change."""
     rule = command_link("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "8", sequence=3)
     switch = command_link("MULTIPAXOS", "RULES", "SET", "2", "machine_version", "4", sequence=4)
-    links = [INITIAL_CONFIG_LINK, set_link("k", "\0", sequence=2), rule, switch]
+    links = [INITIAL_CONFIG_LINK, link_with_set("k", "\0", sequence=2), rule, switch]
 
     for count, instance in ((3, 1), (4, 4)):
         directory = tmp_path / str(count)
@@ -111,27 +111,27 @@ def test_a_change_of_members_or_settings_needs_no_checkpoint(tmp_path: Path) -> 
 @pytest.mark.slow
 def test_large_values_are_not_written_a_second_time_at_once(tmp_path: Path) -> None:
     """A single value above the checkpoint threshold must not double the cost of its save."""
-    links = [set_link("k", str(n) * 2**20, sequence=n + 1) for n in range(9)]
+    links = [link_with_set("k", str(n) * 2**20, sequence=n + 1) for n in range(9)]
 
     state = save_links(tmp_path, links, history_max=5)
     assert checkpoint_link(tmp_path) == 0
     assert reload_state(tmp_path) == state
 
-    links += [set_link("k", str(n) * 2**20, sequence=n + 1) for n in range(9, 18)]
+    links += [link_with_set("k", str(n) * 2**20, sequence=n + 1) for n in range(9, 18)]
     save_links(tmp_path / "more", links, history_max=5)
     assert checkpoint_link(tmp_path / "more") > 9
 
 
 def test_a_catch_up_is_saved_as_a_snapshot(tmp_path: Path) -> None:
     """After a catch-up there are no links that would lead to the state."""
-    state = save_links(tmp_path, [set_link("k", "v")])
+    state = save_links(tmp_path, [link_with_set("k", "v")])
     caught_up = replace(
         state, instance=10**9, snapshot=replace(state.snapshot, value=MACHINE.initial())
     )
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.load()
         disk.save(Save(state=caught_up))
-        save = save_after(caught_up, set_link("l", "w", sequence=2))
+        save = save_after(caught_up, link_with_set("l", "w", sequence=2))
         disk.save(save)
 
     assert checkpoint_link(tmp_path) == 10**9
@@ -141,7 +141,7 @@ def test_a_catch_up_is_saved_as_a_snapshot(tmp_path: Path) -> None:
 def test_several_links_of_one_event_are_saved_together(tmp_path: Path) -> None:
     """A single server can decide several links at once. ``Nothing`` is a no-op link."""
     save = save_after(
-        initial_state(), set_link("k", "v"), Nothing(), set_link("k", "w", sequence=2)
+        initial_state(), link_with_set("k", "v"), Nothing(), link_with_set("k", "w", sequence=2)
     )
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(Save(state=initial_state()))
@@ -153,7 +153,7 @@ def test_several_links_of_one_event_are_saved_together(tmp_path: Path) -> None:
 
 def test_a_short_history_still_keeps_the_links_needed_to_load(tmp_path: Path) -> None:
     state = save_links(
-        tmp_path, [set_link("k", str(n), sequence=n + 1) for n in range(90)], history_max=2
+        tmp_path, [link_with_set("k", str(n), sequence=n + 1) for n in range(90)], history_max=2
     )
 
     assert checkpoint_link(tmp_path) == 0
@@ -164,7 +164,7 @@ def test_a_short_history_still_keeps_the_links_needed_to_load(tmp_path: Path) ->
 
 @pytest.mark.parametrize("number", [0, 2, 4])
 def test_a_missing_link_is_reported_as_damage(tmp_path: Path, number: int) -> None:
-    save_links(tmp_path, [set_link("k", str(n), sequence=n + 1) for n in range(5)])
+    save_links(tmp_path, [link_with_set("k", str(n), sequence=n + 1) for n in range(5)])
     with closing(sqlite3.connect(tmp_path / "A.sqlite3")) as database:
         database.execute("DELETE FROM links WHERE number = ?", (number,))
         database.commit()
@@ -177,7 +177,7 @@ def test_a_missing_link_is_reported_as_damage(tmp_path: Path, number: int) -> No
 def test_changing_sessions_max_does_not_alter_the_saved_state(
     tmp_path: Path, sessions_max: int
 ) -> None:
-    links = [set_link("k", str(n), client=f"c{n}") for n in range(6)]
+    links = [link_with_set("k", str(n), client=f"c{n}") for n in range(6)]
     state = save_links(tmp_path, links)
 
     with closing(sqlite_storage(tmp_path, sessions_max=sessions_max)) as disk:
@@ -296,7 +296,7 @@ def test_servers_write_checkpoints_at_different_links() -> None:
             tracker = CheckpointTracker(uid=uid, is_keyed=True)
             count = 0
             while not tracker.is_due():
-                tracker.record_link(set_link("k", value), len(value))
+                tracker.record_link(link_with_set("k", value), len(value))
                 count += 1
             due.add(count)
 

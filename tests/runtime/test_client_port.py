@@ -20,7 +20,7 @@ from harness.virtual.clients import FakeTransport, request
 from harness.virtual.cluster import Cluster
 from harness.virtual.manual_server import ManualServer
 from immutables import Map
-from tests.chain.support import ManualReplica, link_of, stored_state
+from tests.chain.support import ManualReplica, link_with_updates, stored_state
 
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import (
@@ -226,7 +226,7 @@ def test_the_answer_for_a_disconnected_client_is_dropped() -> None:
 
     assert transport.take() == b""
     assert not service.port.connections
-    assert not service.leftover_calls()
+    assert not service.stop_and_list_timers()
 
 
 def test_a_half_closed_connection_gets_all_its_replies() -> None:
@@ -350,7 +350,7 @@ def test_a_requests_latency_and_outcome_are_recorded() -> None:
     service.clock.advance(2)
     service.answer(CHOSEN_VALUE)
 
-    assert service.served == [([("GET",)], Chosen, 2)]
+    assert service.reported_to_metrics == [([("GET",)], Chosen, 2)]
 
 
 @pytest.mark.parametrize("ending", ["the client leaves", "the server stops", "it takes too long"])
@@ -364,11 +364,11 @@ def test_a_call_whose_connection_ends_is_counted_once_as_unknown(ending: str) ->
             service.port.close()
         case "it takes too long":
             service.clock.advance(client_connection.ANSWER_SECONDS_MAX)
-    counted_before = [kind for _, kind, _ in service.served]
+    counted_before = [kind for _, kind, _ in service.reported_to_metrics]
     connection.connectionLost()
     service.answer(CHOSEN_VALUE)
 
-    counted_after = [kind for _, kind, _ in service.served]
+    counted_after = [kind for _, kind, _ in service.reported_to_metrics]
     assert counted_after == [Unknown]
     assert counted_before == (counted_after if ending != "the client leaves" else [])
 
@@ -590,7 +590,7 @@ def test_any_request_resets_the_idle_timeout() -> None:
 
     assert transport.closed == "at once"
     connection.connectionLost()
-    assert not service.leftover_calls()
+    assert not service.stop_and_list_timers()
 
 
 def test_a_graceful_close_answers_pending_requests() -> None:
@@ -657,7 +657,7 @@ def test_the_password_is_not_recorded() -> None:
     connection.dataReceived(request("AUTH", "sesame") + request("GET"))
     service.answer(CHOSEN_VALUE)
 
-    assert service.served == [([("GET",)], Chosen, 0)]
+    assert service.reported_to_metrics == [([("GET",)], Chosen, 0)]
     assert "sesame" not in repr(connection.request_input.client_state)
     assert "sesame" not in repr(service.port.command_config)
 
@@ -763,10 +763,10 @@ def test_a_backup_is_a_snapshot_at_one_link() -> None:
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "NEXT"))
     assert transport.take() == b"$-1\r\n"  # Link 1 is not known here yet.
 
-    replica.replica.learn_link(link_of(write_to("b")))
+    replica.replica.learn_link(link_with_updates(write_to("b")))
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "NEXT"))
     assert b'"link":1,' in transport.take()
-    replica.replica.learn_link(link_of(write_to("c")))
+    replica.replica.learn_link(link_with_updates(write_to("c")))
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "NEXT") * 2)
 
     entries, end = transport.take().split(b"\r\n", 1)[1].split(b"\r\n", 1)

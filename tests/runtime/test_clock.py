@@ -13,7 +13,7 @@ import pytest
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
 
-from multipaxos.loop.timers import BootTimeClock, use_boot_time
+from multipaxos.loop.timers import BootTimeClock, use_monotonic_clock
 from multipaxos.system.clock import boot_seconds, choose_clock
 
 
@@ -166,7 +166,7 @@ def test_a_real_reactor_can_be_switched_to_boot_time() -> None:
     def seconds() -> float:
         return now[0]
 
-    use_boot_time(reactor, seconds)
+    use_monotonic_clock(reactor, seconds)
     clock = BootTimeClock(reactor, seconds=seconds)
     fired: list[str] = []
     clock.call_at(15.0, fired.append, "fired")
@@ -184,7 +184,7 @@ def test_the_clock_cannot_be_switched_after_a_call_is_scheduled() -> None:
     call = reactor.callLater(1, print)
 
     with pytest.raises(RuntimeError, match="before anything is scheduled"):
-        use_boot_time(reactor)
+        use_monotonic_clock(reactor)
 
     call.cancel()
 

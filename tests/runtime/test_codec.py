@@ -44,7 +44,7 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.chain.messages import (
-    SHARED_MESSAGES,
+    CORE_MESSAGES,
     Answered,
     CatchUp,
     Decided,
@@ -213,7 +213,7 @@ def test_every_type_of_message_is_tested() -> None:
     """Messages of protocol extensions need no example: their encoding follows from their fields."""
     tags = set(map(snake_name, MESSAGES.values()))
 
-    assert {type_ for _, type_, _ in WIRE_EXAMPLES} >= set(map(snake_name, SHARED_MESSAGES))
+    assert {type_ for _, type_, _ in WIRE_EXAMPLES} >= set(map(snake_name, CORE_MESSAGES))
     assert set(generators.messages) == tags
 
 

@@ -14,9 +14,9 @@ from functools import partial
 from typing import Any
 
 import pytest
-from tests.chain.support import ManualReplica, link_of, stored_state, write
+from tests.chain.support import ManualReplica, link_with_updates, stored_state, write_update
 from tests.runtime.test_readiness import make_replica
-from tests.strategies.support import WITH_MASTER, WITHOUT_MASTER
+from tests.strategies.support import STRATEGIES_WITH_MASTER, STRATEGIES_WITHOUT_MASTER
 from typing_extensions import override
 
 from multipaxos.chain.messages import Envelope, IAmAt, Sync
@@ -139,7 +139,7 @@ def test_a_server_stalled_behind_its_peers_is_cut_off() -> None:
     assert stuck.poll(answering="BC", instance=900)[-2:] == [None, STALLED]
     assert not any(with_dead_peer.poll(9, "C"))
     for number in range(4):
-        replica.decide(link_of(write("y", client=f"client{number}")))
+        replica.decide(link_with_updates(write_update("y", client=f"client{number}")))
         assert not any(lagging.poll(3, "BC", instance=900))
 
 
@@ -170,7 +170,7 @@ def test_a_single_server_is_its_own_majority() -> None:
 
 
 def test_a_server_with_flexible_quorums_needs_a_quorum_for_each_phase() -> None:
-    masterless_class = compose(WITHOUT_MASTER)  # Built from mixins ("strategies").
+    masterless_class = compose(STRATEGIES_WITHOUT_MASTER)  # Built from mixins ("strategies").
     flexible = with_quorums(masterless_class, promise_size=4, accept_size=2)
     harness = MonitorHarness(make_replica(servers="ABCDE", replica_class=flexible))
 
@@ -218,7 +218,7 @@ def monitored_cluster(
 ) -> SimulatedCluster:
     cluster = SimulatedCluster(
         tuple(servers),
-        strategies=WITH_MASTER if master else WITHOUT_MASTER,
+        strategies=STRATEGIES_WITH_MASTER if master else STRATEGIES_WITHOUT_MASTER,
         driver_class=MonitoredDriver,
         founded=True,
         weather=NetworkModel(loss=loss),

@@ -17,7 +17,7 @@ from tests.chain.support import (
     CLUSTER_CONFIG,
     REPLICATED_SETTINGS,
     ManualReplica,
-    request,
+    make_request_id,
     stored_state,
 )
 from twisted.internet.task import Clock
@@ -31,7 +31,7 @@ from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.costly_reads import READ_BARRIER, SCAN_ORDER_CACHE_SECONDS, CostlyReads
 from multipaxos.runtime.node.requests import BARRIER_POLL_SECONDS, InternalClient
 
-READ = request()
+READ = make_request_id()
 
 
 class ReadHarness:
@@ -78,7 +78,7 @@ class ReadHarness:
     def learn(self, *command: str) -> None:
         # `since` is the earliest link that could hold the request.
         update = Update(
-            request_id=request(self.replica.replica.instance, "w"), command=command, since=1
+            request_id=make_request_id(self.replica.replica.instance, "w"), command=command, since=1
         )
         outbox = self.replica.decide(Updates(updates=(update,)))
         for changes in outbox.changes:

@@ -265,7 +265,7 @@ def test_an_initial_member_that_lacks_the_version_halts() -> None:
     cluster = Deployment(starts=False)
     cluster.start("C")
     cluster.machine = FixedConversion
-    cluster.may_halt = True
+    cluster.allows_server_halts = True
     cluster.start("AB")
 
     cluster.run_until(lambda: "C" in cluster.halted)
@@ -283,7 +283,7 @@ def test_a_member_that_has_missed_a_version_switch_halts() -> None:
     assert cluster.switch_version() is True
     cluster.deploy(FixedConversion, "AB")
     cluster.machine = Seats
-    cluster.may_halt = True
+    cluster.allows_server_halts = True
 
     cluster.start("C")
     cluster.run_until(lambda: "C" in cluster.halted)

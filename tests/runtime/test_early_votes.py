@@ -13,7 +13,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.chain.support import CLUSTER_CONFIG, REPLICATED_SETTINGS, link_of, stored_state, write
+from tests.chain.support import (
+    CLUSTER_CONFIG,
+    REPLICATED_SETTINGS,
+    link_with_updates,
+    stored_state,
+    write_update,
+)
 
 from composable_paxos import ProposalID
 from multipaxos.chain.effects import Save
@@ -27,7 +33,7 @@ WITH_QUOTA = replace(CLUSTER_CONFIG, rules=replace(REPLICATED_SETTINGS, quota_mi
 
 
 def make_link(number: int) -> Updates:
-    return replace(link_of(write(f"value {number}", number)), tag=f"tag-{number}")
+    return replace(link_with_updates(write_update(f"value {number}", number)), tag=f"tag-{number}")
 
 
 def early_vote(number: int) -> EarlyVote:

@@ -3,9 +3,9 @@ Authenticated encryption of the messages between servers, and rotation of the sh
 
 A key of None allows unencrypted messages.
 
-MessengerHarness is server A's peer transport on fake sockets. ``from_a`` and ``to_a`` build
+MessengerHarness is server A's peer transport on fake sockets. ``envelope_from_a`` and ``envelope_to_a`` build
 messages from A to B and from B to A, and ``last_attempt`` is A's latest attempt to connect.
-``catch_up`` builds a snapshot message of a given size.
+``snapshot_message`` builds a snapshot message of a given size.
 """
 
 from contextlib import suppress
@@ -16,8 +16,8 @@ import pytest
 from cryptography.exceptions import UnsupportedAlgorithm
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.runtime.fake_sockets import B_ADDRESS, MessengerHarness, from_a, to_a
-from tests.runtime.test_peer_tcp import MEBIBYTE, catch_up, framed, read_frames
+from tests.runtime.fake_sockets import B_ADDRESS, MessengerHarness, envelope_from_a, envelope_to_a
+from tests.runtime.test_peer_tcp import MEBIBYTE, framed, read_frames, snapshot_message
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.cluster_key import NO_KEY, ClusterKey, ClusterKeys
@@ -31,7 +31,7 @@ NEW_KEY = ClusterKey(b"n" * 32)
 
 
 def encrypted_by_b(*keys: ClusterKey, cluster: str = "main", receiver: str = "A") -> bytes:
-    return PeerEncryption(cluster, "B", keys).encrypt(encode_envelope(to_a()), receiver)[0]
+    return PeerEncryption(cluster, "B", keys).encrypt(encode_envelope(envelope_to_a()), receiver)[0]
 
 
 def deliver_to_a(message: bytes, *keys: ClusterKey | None) -> MessengerHarness:
@@ -45,10 +45,10 @@ def test_an_encrypted_message_is_delivered_and_nobody_else_can_read_it() -> None
 
     server = deliver_to_a(message, NEW_KEY)
 
-    assert server.received == [to_a()]
+    assert server.received == [envelope_to_a()]
     assert server.dropped == []
     assert b"main" not in message
-    assert len(message) == len(encode_envelope(to_a())) + ENCRYPTION_OVERHEAD_BYTES
+    assert len(message) == len(encode_envelope(envelope_to_a())) + ENCRYPTION_OVERHEAD_BYTES
 
 
 def test_equal_messages_have_different_ciphertexts() -> None:
@@ -58,7 +58,7 @@ def test_equal_messages_have_different_ciphertexts() -> None:
 @pytest.mark.parametrize(
     "message, drop_reason, expected_error",
     [
-        (encode_envelope(to_a()), DropReason.UNENCRYPTED, "unencrypted"),
+        (encode_envelope(envelope_to_a()), DropReason.UNENCRYPTED, "unencrypted"),
         (b"", DropReason.UNENCRYPTED, "unencrypted"),
         (
             encrypted_by_b(OLD_KEY),
@@ -114,7 +114,7 @@ def test_a_server_without_a_key_reports_an_unknown_key() -> None:
 
 
 def test_successful_decryption_does_not_skip_the_sender_check() -> None:
-    plaintext = encode_envelope(replace(to_a(), sender="C"))
+    plaintext = encode_envelope(replace(envelope_to_a(), sender="C"))
 
     message = PeerEncryption("main", "B", (NEW_KEY,)).encrypt(plaintext, "A")[0]
 
@@ -130,36 +130,38 @@ def decrypt_at_b(message: bytes, keys: ClusterKeys = (NEW_KEY,)) -> bytes:
 def test_the_datagram_size_limit_includes_the_encryption_overhead() -> None:
     server = MessengerHarness(keys=(NEW_KEY,))
     payload_bytes = (
-        DATAGRAM_BYTES_MAX - ENCRYPTION_OVERHEAD_BYTES - len(encode_envelope(catch_up(0)))
+        DATAGRAM_BYTES_MAX - ENCRYPTION_OVERHEAD_BYTES - len(encode_envelope(snapshot_message(0)))
     )
 
-    server.messenger.send(catch_up(payload_bytes))
+    server.messenger.send(snapshot_message(payload_bytes))
     server.last_attempt.fail()
     server.reactor.advance(1)
-    server.messenger.send(catch_up(payload_bytes + 1))
+    server.messenger.send(snapshot_message(payload_bytes + 1))
 
     ((datagram, address),) = server.reactor.sent_datagrams
     assert address == B_ADDRESS
     assert len(datagram) == DATAGRAM_BYTES_MAX
-    assert decrypt_at_b(datagram) == encode_envelope(catch_up(payload_bytes))
+    assert decrypt_at_b(datagram) == encode_envelope(snapshot_message(payload_bytes))
     (frame,) = read_frames(server.last_attempt.succeed().drain())
-    assert decrypt_at_b(frame) == encode_envelope(catch_up(payload_bytes + 1))
+    assert decrypt_at_b(frame) == encode_envelope(snapshot_message(payload_bytes + 1))
 
 
 def test_streams_are_encrypted_message_by_message() -> None:
     server = MessengerHarness(tcp_only=True, keys=(NEW_KEY,))
-    sent = [from_a(instance=link) for link in (1, 2, 3)]
+    sent = [envelope_from_a(instance=link) for link in (1, 2, 3)]
     for envelope in (*sent, sent[0]):
         server.messenger.send(envelope)
     short = read_frames(server.last_attempt.succeed().drain())
-    server.messenger.send(catch_up(MEBIBYTE))
+    server.messenger.send(snapshot_message(MEBIBYTE))
 
     long = read_frames(server.last_attempt.succeed().drain())
 
     assert [decrypt_at_b(message) for message in short] == [
         encode_envelope(message) for message in sent
     ]
-    assert [decrypt_at_b(message) for message in long] == [encode_envelope(catch_up(MEBIBYTE))]
+    assert [decrypt_at_b(message) for message in long] == [
+        encode_envelope(snapshot_message(MEBIBYTE))
+    ]
 
 
 def test_an_encrypted_frame_arrives() -> None:
@@ -167,9 +169,9 @@ def test_an_encrypted_frame_arrives() -> None:
     connection = server.port.connect()
     assert connection is not None
 
-    connection.receive(framed(encrypted_by_b(NEW_KEY)) + framed(encode_envelope(to_a())))
+    connection.receive(framed(encrypted_by_b(NEW_KEY)) + framed(encode_envelope(envelope_to_a())))
 
-    assert server.received == [to_a()]
+    assert server.received == [envelope_to_a()]
     assert server.messenger.refused == {DropReason.UNENCRYPTED: 1}
 
 
@@ -269,7 +271,7 @@ def test_large_messages_are_not_copied_to_try_a_key() -> None:
 def test_copies_for_both_keys_travel_over_either_transport() -> None:
     for tcp_only in (False, True):
         server = MessengerHarness(tcp_only=tcp_only, keys=(OLD_KEY, NEW_KEY))
-        server.messenger.send(from_a())
+        server.messenger.send(envelope_from_a())
         if tcp_only:
             sent = read_frames(server.last_attempt.succeed().drain())
         else:
@@ -277,6 +279,6 @@ def test_copies_for_both_keys_travel_over_either_transport() -> None:
         server.messenger.receive([(encrypted_by_b(NEW_KEY), B_ADDRESS)])
 
         plaintexts = [decrypt_at_b(message, (OLD_KEY, NEW_KEY)) for message in sent]
-        assert plaintexts == [encode_envelope(from_a())] * 2
+        assert plaintexts == [encode_envelope(envelope_from_a())] * 2
         assert len(server.messenger.encryption.encrypt(b"{}", "B")) == 1
-        assert server.received == [to_a()]
+        assert server.received == [envelope_to_a()]

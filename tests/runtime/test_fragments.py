@@ -10,7 +10,7 @@ attempt to connect to B. ``accept_message(size)`` builds a Paxos Accept of about
 import socket
 
 import pytest
-from tests.runtime.fake_sockets import MessengerHarness, from_a, to_a
+from tests.runtime.fake_sockets import MessengerHarness, envelope_from_a, envelope_to_a
 from tests.runtime.test_encryption import NEW_KEY
 from tests.runtime.test_peer_tcp import accept_message, read_frames
 
@@ -24,7 +24,7 @@ IPV6_AND_UDP_HEADER_BYTES = 48
 
 
 def open_connection(server, answer=ACK_BYTE):
-    server.messenger.send(from_a(accept_message(2000)))
+    server.messenger.send(envelope_from_a(accept_message(2000)))
     connection = server.last_attempt.succeed()
     assert len(read_frames(connection.drain())) == 1
     connection.receive(answer)
@@ -35,11 +35,11 @@ def open_connection(server, answer=ACK_BYTE):
 @pytest.mark.parametrize("encryption_keys", [NO_KEY, (NEW_KEY,)])
 def test_while_tcp_works_every_datagram_fits_the_smallest_mtu(encryption_keys):
     server = MessengerHarness(keys=encryption_keys)
-    server.receive(to_a())
+    server.receive(envelope_to_a())
     connection = open_connection(server)
 
     for size in range(700, 1300):
-        server.messenger.send(from_a(accept_message(size)))
+        server.messenger.send(envelope_from_a(accept_message(size)))
 
     sizes = [len(datagram) for datagram, _ in server.reactor.sent_datagrams]
     assert max(sizes) + IPV6_AND_UDP_HEADER_BYTES == 1280
@@ -53,8 +53,8 @@ def test_while_tcp_is_blocked_each_message_is_sent_at_once_as_a_datagram(is_reje
     failed = 0
 
     for number in range(1, 201):
-        server.receive(to_a())
-        server.messenger.send(from_a(accept_message(60_000, number)))
+        server.receive(envelope_to_a())
+        server.messenger.send(envelope_from_a(accept_message(60_000, number)))
         assert len(server.reactor.sent_datagrams) == number
         if is_rejected and failed < len(server.reactor.attempts):
             server.last_attempt.fail()
@@ -71,11 +71,11 @@ def test_datagrams_continue_until_the_peer_has_acknowledged_a_connection(answer)
     connection = open_connection(server, answer)
 
     for number in range(1, 21):
-        server.messenger.send(from_a(accept_message(2000, number)))
+        server.messenger.send(envelope_from_a(accept_message(2000, number)))
         assert len(read_frames(connection.drain())) == 1
         server.reactor.advance(1)
     connection.receive(ACK_BYTE)
-    server.messenger.send(from_a(accept_message(2000, 21)))
+    server.messenger.send(envelope_from_a(accept_message(2000, 21)))
 
     assert len(server.reactor.sent_datagrams) == 20
 
@@ -85,7 +85,7 @@ def test_whole_messages_from_the_host_of_a_peer_are_acknowledged_at_intervals(ho
     """A service mesh changes the source address, so the messages that it passes on are refused."""
     server = MessengerHarness()
     connection = server.port.connect(host)
-    message = encode_envelope(to_a())
+    message = encode_envelope(envelope_to_a())
 
     connection.receive(length_prefix(message))
     assert connection.value() == b""
@@ -104,7 +104,7 @@ def test_datagrams_resume_when_the_tcp_acknowledgements_stop():
     open_connection(server)
 
     server.reactor.advance(stream_sender.UDP_FALLBACK_SECONDS)
-    server.messenger.send(from_a(accept_message(2000, 2)))
+    server.messenger.send(envelope_from_a(accept_message(2000, 2)))
 
     assert len(server.reactor.sent_datagrams) == 1
 
@@ -114,7 +114,7 @@ def test_a_connection_in_use_stays_open_and_an_idle_one_is_closed(monkeypatch):
     server = MessengerHarness()
     connection = open_connection(server)
     monkeypatch.setattr(stream_sender, "is_drained", lambda _: True)
-    envelopes = [from_a(accept_message(2000, number)) for number in range(1, 9)]
+    envelopes = [envelope_from_a(accept_message(2000, number)) for number in range(1, 9)]
 
     for envelope in envelopes:
         connection.receive(ACK_BYTE)
@@ -135,6 +135,6 @@ def test_datagrams_soon_replace_a_connection_that_has_stopped_responding():
     assert (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 2000) in connection.handle.options
 
     connection.disconnect()
-    server.messenger.send(from_a(accept_message(2000)))
+    server.messenger.send(envelope_from_a(accept_message(2000)))
 
     assert len(server.reactor.sent_datagrams) == 1

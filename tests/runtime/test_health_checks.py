@@ -38,14 +38,14 @@ def test_a_server_that_does_not_reach_a_link_is_behind() -> None:
     server.health.record_position(sync_at_link(server, 9))
 
     server.health.poll()
-    initial_lag = server.samples()["behind_seconds"]
+    initial_lag = server.metric_values()["behind_seconds"]
     for link in range(10, 70):
         server.health.record_position(sync_at_link(server, link))
         server.reactor.advance(1)
         server.health.poll()
 
     assert initial_lag == 0
-    assert server.samples()["behind_seconds"] == 60
+    assert server.metric_values()["behind_seconds"] == 60
 
 
 def test_a_server_that_is_always_a_little_late_is_not_behind() -> None:

@@ -6,7 +6,7 @@ meanwhile. Among the drop reasons, "unsealed" means unencrypted, "broken seal" f
 "wrong speaker" a forged sender, and "displaced" a lack of buffer space. WhereAreYou is a probe with
 the sender's incarnation id (birth) and protocol version (release).
 
-MessengerHarness is server A's peer transport on fake sockets. ``from_a`` and ``to_a`` build
+MessengerHarness is server A's peer transport on fake sockets. ``envelope_from_a`` and ``envelope_to_a`` build
 messages from A to B and from B to A, and ``last_attempt`` is A's latest attempt to connect.
 """
 
@@ -14,7 +14,7 @@ import sys
 from dataclasses import replace
 
 import pytest
-from tests.runtime.fake_sockets import B_ADDRESS, MessengerHarness, from_a, to_a
+from tests.runtime.fake_sockets import B_ADDRESS, MessengerHarness, envelope_from_a, envelope_to_a
 from tests.runtime.test_driver import DriverHarness
 from tests.runtime.test_encryption import NEW_KEY
 from tests.runtime.test_peer_tcp import accept_message, framed, incoming_connection
@@ -74,7 +74,7 @@ def server_and_tracker() -> tuple[MessengerHarness, LargeMessages]:
 def test_the_sender_extends_its_timeouts_by_the_message_size(size: int, seconds: float) -> None:
     server, large_messages = server_and_tracker()
 
-    server.messenger.send(from_a(accept_message(size)))
+    server.messenger.send(envelope_from_a(accept_message(size)))
     server.reactor.advance(0)
 
     assert large_messages.busy_seconds() == pytest.approx(seconds, abs=0.01)
@@ -86,7 +86,7 @@ def test_the_receiver_extends_its_timeouts_while_a_peers_bytes_arrive(
 ) -> None:
     """The receiver must wait for a slow network, but not for a frozen peer or an unknown host."""
     server, large_messages = server_and_tracker()
-    frame = framed(encode_envelope(to_a(accept_message(BYTES_PER_SECOND, proposer="B"))))
+    frame = framed(encode_envelope(envelope_to_a(accept_message(BYTES_PER_SECOND, proposer="B"))))
     connection = server.port.connect(host)
     assert connection is not None
 
@@ -107,11 +107,11 @@ def test_many_short_arguments_cost_more_than_their_bytes() -> None:
 def test_a_large_message_is_encoded_in_the_background() -> None:
     server = MessengerHarness()
     callback_calls = list[None]()
-    envelope = from_a(accept_message(LARGE_MESSAGE_BYTES))
+    envelope = envelope_from_a(accept_message(LARGE_MESSAGE_BYTES))
     server.messenger.on_large_message = lambda: callback_calls.append(None)
     copy = replace(envelope, receiver="C")
 
-    for item in (envelope, copy, from_a(accept_message(1))):
+    for item in (envelope, copy, envelope_from_a(accept_message(1))):
         server.messenger.send(item)
 
     counts = len(callback_calls), len(server.reactor.sent_datagrams)
@@ -124,10 +124,10 @@ def test_a_large_message_is_encoded_in_the_background() -> None:
 
 def test_a_large_message_is_decoded_in_the_background() -> None:
     server = MessengerHarness()
-    envelope = to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B"))
+    envelope = envelope_to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B"))
     frame = framed(encode_envelope(envelope))
     # Evict the first link from the codec's cache.
-    encode_envelope(to_a(accept_message(2 * LARGE_MESSAGE_BYTES)))
+    encode_envelope(envelope_to_a(accept_message(2 * LARGE_MESSAGE_BYTES)))
 
     incoming_connection(server).receive(frame * 2)
     assert not server.received
@@ -145,15 +145,15 @@ def test_a_large_message_is_announced_only_to_peers_that_support_announcements(
     release: int, notices: int
 ) -> None:
     server = MessengerHarness()
-    envelope = from_a(accept_message(LARGE_MESSAGE_BYTES))
-    probe = encode_envelope(to_a(WhereAreYou(birth="b", release=release)))
+    envelope = envelope_from_a(accept_message(LARGE_MESSAGE_BYTES))
+    probe = encode_envelope(envelope_to_a(WhereAreYou(birth="b", release=release)))
     server.messenger.receive([(probe, B_ADDRESS)])
 
     server.messenger.send(envelope)
     server.messenger.send(envelope)
 
     sent = [decode_envelope(text) for text, _ in server.reactor.sent_datagrams]
-    assert sent == [from_a(LongMessageComing())] * notices
+    assert sent == [envelope_from_a(LongMessageComing())] * notices
 
 
 def test_announcements_repeat_until_the_message_is_sent() -> None:
@@ -162,9 +162,9 @@ def test_announcements_repeat_until_the_message_is_sent() -> None:
     sent = list[object]()
     announcer = LargeMessageAnnouncer(clock, sent.append)
 
-    announcer.add(from_a())
+    announcer.add(envelope_from_a())
     clock.pump([ANNOUNCE_INTERVAL_SECONDS] * 9)
-    announcer.pending.remove(from_a())
+    announcer.pending.remove(envelope_from_a())
     clock.advance(ANNOUNCE_INTERVAL_SECONDS)
 
     assert (len(sent), clock.calls) == (10, [])
@@ -174,7 +174,7 @@ def test_an_announcement_makes_a_server_wait_briefly() -> None:
     """A master that crashes while it encodes must be replaced soon."""
     server, large_messages = server_and_tracker()
 
-    server.messenger.receive([(encode_envelope(to_a(LongMessageComing())), B_ADDRESS)])
+    server.messenger.receive([(encode_envelope(envelope_to_a(LongMessageComing())), B_ADDRESS)])
 
     assert (large_messages.busy_seconds(), server.received) == (GRACE_SECONDS, [])
 
@@ -182,10 +182,10 @@ def test_an_announcement_makes_a_server_wait_briefly() -> None:
 def test_a_large_message_is_encrypted_and_checked_like_any_other() -> None:
     server = MessengerHarness(keys=(NEW_KEY,))
     encryption = PeerEncryption("main", "B", (NEW_KEY,))
-    envelope = to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B"))
-    reply = from_a(accept_message(LARGE_MESSAGE_BYTES))
+    envelope = envelope_to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B"))
+    reply = envelope_from_a(accept_message(LARGE_MESSAGE_BYTES))
     text = encode_envelope(envelope)
-    forged = encode_envelope(to_a(reply.message))
+    forged = encode_envelope(envelope_to_a(reply.message))
     good, *bad = (encryption.encrypt(item, "A")[0] for item in (text, text[:-1], forged))
 
     incoming_connection(server).receive(b"".join(map(framed, (text, good[:-1], *bad, good))))
@@ -205,7 +205,9 @@ def test_the_large_messages_that_wait_are_bounded(monkeypatch: pytest.MonkeyPatc
         "multipaxos.runtime.peers.large_messages.PENDING_BYTES_MAX", 2 * LARGE_MESSAGE_BYTES
     )
     server = MessengerHarness()
-    frame = framed(encode_envelope(to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B"))))
+    frame = framed(
+        encode_envelope(envelope_to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B")))
+    )
 
     for _ in range(2):
         incoming_connection(server).receive(frame * 2)
@@ -221,10 +223,10 @@ def test_a_server_short_of_memory_drops_a_large_request_but_no_link() -> None:
     server.messenger.accepts_large_request = lambda _: False
 
     for message in (Forward(updates=link.value.updates), link):
-        incoming_connection(server).receive(framed(encode_envelope(to_a(message))))
+        incoming_connection(server).receive(framed(encode_envelope(envelope_to_a(message))))
     server.reactor.advance(0)
 
-    assert (server.received, server.messenger.refused) == ([to_a(link)], {"displaced": 1})
+    assert (server.received, server.messenger.refused) == ([envelope_to_a(link)], {"displaced": 1})
 
 
 def test_a_large_message_that_is_refused_is_freed_at_once() -> None:

@@ -2,7 +2,7 @@
 The SQLite storage writes a link's row once: when it is accepted, or else when it is decided.
 
 A Save is one atomic write of the durable state; ``save_after`` builds the Save that follows some
-decided links, and ``set_link`` builds a link with one SET. In a state, ``instance`` is the number
+decided links, and ``link_with_set`` builds a link with one SET. In a state, ``instance`` is the number
 of the first undecided link, and ``votes_from`` is the first link on which the server may vote. The
 history is the list of recently decided links. The table ``life`` describes the server's
 incarnation, and Nothing is a no-op link. A NewMaster link grants or renews a lease, and its ``bid``
@@ -18,10 +18,10 @@ import pytest
 from tests.runtime.saves import (
     command_link,
     initial_state,
+    link_with_set,
     query_rows,
     reload_state,
     save_after,
-    set_link,
     sqlite_storage,
     with_accepted,
 )
@@ -32,9 +32,9 @@ from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage import SqliteStorage
 from multipaxos.runtime.storage.link_rows import row_checksum
 
-SET_1 = set_link("k", "1")
-SET_2 = set_link("k", "2", sequence=2)
-SET_3 = set_link("k", "3", sequence=3)
+SET_1 = link_with_set("k", "1")
+SET_2 = link_with_set("k", "2", sequence=2)
+SET_3 = link_with_set("k", "3", sequence=3)
 
 
 @contextmanager
@@ -56,7 +56,7 @@ def test_a_value_that_is_decided_as_it_was_accepted_is_written_once(tmp_path: Pa
         disk.save(Save(state=initial_state()))
         with record_link_writes(disk) as statements:
             disk.save(with_accepted(Save(state=initial_state()), SET_1))
-            save = with_accepted(save_after(initial_state(), set_link("k", "1")), SET_2)
+            save = with_accepted(save_after(initial_state(), link_with_set("k", "1")), SET_2)
             disk.save(save)
             disk.save(save_after(save.state, SET_2))
 
@@ -69,7 +69,7 @@ def test_a_value_that_is_accepted_again_is_not_written_again(tmp_path: Path) -> 
         disk.save(Save(state=initial_state()))
         with record_link_writes(disk) as statements:
             disk.save(with_accepted(Save(state=initial_state()), SET_1, number=2))
-            again = with_accepted(Save(state=initial_state()), set_link("k", "1"), number=3)
+            again = with_accepted(Save(state=initial_state()), link_with_set("k", "1"), number=3)
             disk.save(again)
 
     assert len(statements) == 1
@@ -186,7 +186,7 @@ def test_old_links_are_deleted_in_batches(tmp_path: Path, monkeypatch: pytest.Mo
     state = initial_state()
     with closing(sqlite_storage(tmp_path, history_max=5)) as disk:
         for number in range(200):
-            save = save_after(state, set_link("k", str(number), sequence=number + 1))
+            save = save_after(state, link_with_set("k", str(number), sequence=number + 1))
             disk.save(save)
             state = save.state
 
@@ -205,7 +205,7 @@ def test_lease_renewals_are_deleted_early(tmp_path: Path, monkeypatch: pytest.Mo
             for number in range(100):
                 lease = NewMaster(uid="A", lease_seconds=2.0, bid=f"{process_run}.{number}")
                 if number == 50:
-                    write = set_link("k", str(process_run), sequence=process_run + 1)
+                    write = link_with_set("k", str(process_run), sequence=process_run + 1)
                     save = save_after(state, write)
                 else:
                     save = save_after(state, lease)
@@ -231,7 +231,7 @@ def test_a_history_of_large_links_is_short(tmp_path: Path, monkeypatch: pytest.M
         with closing(sqlite_storage(tmp_path, history_max=1000)) as disk:
             disk.load()
             for number in range(start, start + 10):
-                save = save_after(state, set_link("k", "v" * 9000, sequence=number + 1))
+                save = save_after(state, link_with_set("k", "v" * 9000, sequence=number + 1))
                 disk.save(save)
                 state = save.state
 
@@ -247,7 +247,9 @@ def test_the_write_ahead_log_is_bounded(tmp_path: Path) -> None:
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(Save(state=state))
         for number in range(60):
-            save = save_after(state, set_link(f"k{number}", "v" * 200_000, sequence=number + 1))
+            save = save_after(
+                state, link_with_set(f"k{number}", "v" * 200_000, sequence=number + 1)
+            )
             disk.save(save)
             state = save.state
             assert log.stat().st_size < 8_000_000
@@ -268,7 +270,7 @@ def test_an_invalid_command_in_a_link_is_saved_without_error(tmp_path: Path) -> 
     links = [
         command_link("FLUSH", sequence=1),
         command_link("DEL", sequence=2),
-        set_link("k", "v", sequence=3),
+        link_with_set("k", "v", sequence=3),
     ]
     save = save_after(initial_state(), *links)
     with closing(sqlite_storage(tmp_path)) as disk:

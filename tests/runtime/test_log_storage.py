@@ -6,7 +6,7 @@ lock file records the number of saves, so that a rollback ("an old copy") is det
 is the list of recently decided links.
 
 A Save is one atomic write of the durable state; ``save_after`` builds the Save that follows some
-decided links, and ``set_link`` builds a link with one SET. In a state, ``instance`` is the number
+decided links, and ``link_with_set`` builds a link with one SET. In a state, ``instance`` is the number
 of the first undecided link, and ``votes_from`` is the first link on which the server may vote. The
 charter holds the members and replicated settings (rules), and a birth is an incarnation id.
 """
@@ -32,8 +32,8 @@ from tests.runtime.saves import (
     SESSIONS_MAX,
     command_link,
     initial_state,
+    link_with_set,
     save_after,
-    set_link,
     with_accepted,
 )
 from tests.runtime.test_checkpoints import server_steps
@@ -89,7 +89,7 @@ def typical_saves(number: int, value: str = "value") -> Iterator[Save]:
         accepted = save.state.acceptor.accepted_value
         decided = [] if accepted is None else [accepted]
         save = save_after(save.state, *decided)
-        save = with_accepted(save, set_link(f"key-{sequence % 7}", value, sequence=sequence))
+        save = with_accepted(save, link_with_set(f"key-{sequence % 7}", value, sequence=sequence))
         yield save
 
 
@@ -352,7 +352,7 @@ def test_any_sequence_of_events_loads_as_it_was_saved(
 
 def test_a_value_that_is_accepted_and_then_decided_is_written_once() -> None:
     files = SimulatedFileSystem()
-    link = set_link("key", "precious")
+    link = link_with_set("key", "precious")
     with open_storage(files) as storage:
         storage.save(start := Save(state=initial_state()))
 
@@ -385,7 +385,7 @@ def test_no_save_writes_much_of_a_large_state(monkeypatch: pytest.MonkeyPatch) -
     with open_storage(files, FrequentCheckpointLog, history_max=4) as storage:
         storage.save(Save(state=state))
         for sequence in range(1, 200):
-            save = save_after(state, set_link("key", "value", sequence=sequence))
+            save = save_after(state, link_with_set("key", "value", sequence=sequence))
             before = files.operation_count
             storage.save(save)
             state = save.state
@@ -409,10 +409,10 @@ def test_a_new_version_of_a_users_machine_leaves_no_links_to_replay(
     state = replace(initial_state(), snapshot=replace(initial_state().snapshot, charter=charter))
     with open_storage(files) as storage:
         storage.save(Save(state=state))
-        storage.save(save := save_after(state, set_link("key", "value")))
+        storage.save(save := save_after(state, link_with_set("key", "value")))
         assert record_kinds(files.read(LOG_PATH)).count(b"save") == 2
 
-        save = save_after(save.state, set_link("key", "value", sequence=2))
+        save = save_after(save.state, link_with_set("key", "value", sequence=2))
         changed = replace(charter, rules=replace(rules, machine_version=2))
         snapshot = replace(save.state.snapshot, charter=changed)
         storage.save(replace(save, state=replace(save.state, snapshot=snapshot)))
@@ -430,9 +430,9 @@ def test_a_checkpoint_of_flushed_keys_is_abandoned(monkeypatch: pytest.MonkeyPat
         storage.save(save)
         for link in (
             INITIAL_CONFIG_LINK,
-            set_link("a", "1"),
+            link_with_set("a", "1"),
             command_link("FLUSHDB", sequence=2),
-            set_link("b", "2", sequence=3),
+            link_with_set("b", "2", sequence=3),
         ):
             storage.save(save := save_after(save.state, link))
 
@@ -450,7 +450,7 @@ def test_a_small_link_that_was_slow_to_apply_makes_a_checkpoint_due(
         storage.save(save := save_after(save.state, INITIAL_CONFIG_LINK))
 
         storage.note_slow_link(seconds)
-        storage.save(save_after(save.state, set_link("a", "1")))
+        storage.save(save_after(save.state, link_with_set("a", "1")))
 
         assert storage.is_writing_checkpoint == is_due
 
@@ -461,7 +461,7 @@ def test_changing_sessions_max_does_not_alter_the_saved_state() -> None:
     state = initial_state()
     with open_storage(files) as storage:
         storage.save(Save(state=state))
-        save = save_after(state, *(set_link("k", "v", client=client) for client in "abcde"))
+        save = save_after(state, *(link_with_set("k", "v", client=client) for client in "abcde"))
         storage.save(save)
 
     assert load_state(files, sessions_max=1) == load_state(files, sessions_max=9) == save.state

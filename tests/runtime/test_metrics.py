@@ -29,7 +29,7 @@ from multipaxos.front_end.commands.actions import ConnectionState
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.servers.observers import TraceList
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.register import Register
 from multipaxos.runtime.build_server import build_server
 from multipaxos.runtime.monitoring.metrics import Metrics
@@ -106,7 +106,7 @@ def test_the_counters_agree_with_the_trace() -> None:
 
 def test_unused_counters_are_shown_as_zero() -> None:
     """A rate needs a first sample, and authors of alerts can see which series exist."""
-    values = MonitoredServer().samples()
+    values = MonitoredServer().metric_values()
 
     for name in (
         "messages_sent_total{Prepare}",
@@ -139,7 +139,7 @@ def test_a_request_is_counted_by_its_outcome_and_measured_if_it_was_chosen(
 
     record_outcome(outcome)
 
-    values = server.samples()
+    values = server.metric_values()
     is_chosen = label == "chosen"
     assert values[f"requests_total{{SET,{label}}}"] == 1
     assert values["request_seconds_count{write}"] == is_chosen
@@ -154,7 +154,7 @@ def test_reads_are_measured_apart_from_writes() -> None:
         server.reactor.advance(seconds)
         record_outcome(Chosen(link=4, result=None))
 
-    values = server.samples()
+    values = server.metric_values()
 
     assert values["request_seconds_sum{read}"] == pytest.approx(0.001)
     assert values["request_seconds_sum{write}"] == pytest.approx(0.5)
@@ -171,15 +171,15 @@ def test_a_request_repeated_while_pending_is_measured_each_time() -> None:
     first(Unknown(reason="the connection closed"))
     second(Chosen(link=4, result="x"))
 
-    values = server.samples()
+    values = server.metric_values()
     assert values["requests_total{GET,unknown}"] == values["requests_total{GET,chosen}"] == 1
     assert values["request_seconds_sum{read}"] == 1
 
 
 def test_each_request_of_a_pipeline_is_counted_and_their_time_is_measured_once() -> None:
     server = MonitoredServer()
-    mixed = pack([("SET", "x"), ("GET",), ("SET", "y")], reads=False)
-    reads = pack([("GET",), ("GET",)], reads=True)
+    mixed = pack_pipeline([("SET", "x"), ("GET",), ("SET", "y")], reads=False)
+    reads = pack_pipeline([("GET",), ("GET",)], reads=True)
     outcomes: list[tuple[tuple[str, ...], Outcome]] = [
         (mixed, Chosen(link=4, result=(True, "x", True))),
         (reads, Chosen(link=4, result=("y", "y"))),
@@ -190,7 +190,7 @@ def test_each_request_of_a_pipeline_is_counted_and_their_time_is_measured_once()
         server.reactor.advance(0.25)
         record(outcome)
 
-    values = server.samples()
+    values = server.metric_values()
 
     assert values["requests_total{SET,chosen}"] == values["requests_total{GET,refused}"] == 2
     assert values["requests_total{GET,chosen}"] == 3
@@ -206,7 +206,7 @@ def test_unknown_commands_share_one_label() -> None:
     for number in range(3):
         server.port.track_request(ConnectionState(), (f"X{number}",))(Refused(reason="none"))
 
-    values = server.samples()
+    values = server.metric_values()
 
     assert values["requests_total{other,refused}"] == 3
     assert not any("X1" in name for name in values)
@@ -218,7 +218,7 @@ def test_the_time_of_a_save_is_measured() -> None:
 
     server.driver.start()
 
-    values = server.samples()
+    values = server.metric_values()
     assert values["save_seconds_count"] == server.disk.saves > 0
     assert values["save_seconds_sum"] == pytest.approx(0.3)
     assert values["save_seconds_bucket{0.25}"] == server.disk.saves - 1
@@ -230,10 +230,10 @@ def test_the_time_of_a_save_is_measured() -> None:
 
 def test_the_metrics_show_readiness_and_the_current_link() -> None:
     server = MonitoredServer()
-    before = server.samples()
+    before = server.metric_values()
     server.driver.start()
 
-    values = server.samples()
+    values = server.metric_values()
 
     assert (before["ready"], before["link_in_progress"]) == (0, 0)
     assert (values["ready"], values["link_in_progress"]) == (1, 1)
@@ -248,7 +248,7 @@ def test_the_metrics_show_the_queue_and_unresponsive_peers() -> None:
     server.driver.start()
     server.driver.submit(RequestID("ann", 1), ("SET", "x"))
 
-    values = server.samples()
+    values = server.metric_values()
 
     assert values["queue_length"] == 1
     assert values["peer_silence_seconds{B}"] == 2.5
@@ -264,9 +264,9 @@ def test_a_master_shows_how_long_its_lease_runs() -> None:
     server.driver.start()
     server.reactor.advance(Settings().election_seconds_max)
 
-    master = server.samples()
+    master = server.metric_values()
     server.reactor.rightNow += 100
-    late = server.samples()
+    late = server.metric_values()
 
     assert master["is_master"] == 1
     assert 0 < master["lease_left_seconds{held}"] <= Settings().held_lease_seconds
@@ -278,10 +278,10 @@ def test_open_client_connections_are_counted() -> None:
     server = MonitoredServer()
     connection: Any = server.port.buildProtocol(None)
     server.port.connections[connection] = None
-    values = server.samples()
+    values = server.metric_values()
     server.port.connections.pop(connection)
 
-    assert (values["connections_open"], server.samples()["connections_open"]) == (1, 0)
+    assert (values["connections_open"], server.metric_values()["connections_open"]) == (1, 0)
 
 
 # ------------------------------------------------------------------------------------------- health
@@ -292,7 +292,7 @@ def test_wrong_passwords_are_shown() -> None:
 
     server.logins.wrong_password_count = 3
 
-    assert server.samples()["wrong_passwords_total"] == 3
+    assert server.metric_values()["wrong_passwords_total"] == 3
 
 
 def test_a_server_is_healthy_until_its_driver_halts() -> None:
@@ -308,8 +308,8 @@ def test_a_server_is_healthy_until_its_driver_halts() -> None:
         "the disk is full: make room and start the server again"
     )
     assert server.monitor.why_not_ready() == server.monitor.why_not_healthy()
-    assert server.samples()["ready"] == 0
-    assert server.samples()["save_seconds_count"] == server.disk.saves
+    assert server.metric_values()["ready"] == 0
+    assert server.metric_values()["save_seconds_count"] == server.disk.saves
 
 
 def test_a_server_that_was_stopped_is_unhealthy() -> None:
@@ -356,8 +356,8 @@ def test_every_server_of_a_process_has_its_own_metrics() -> None:
     other = MonitoredServer()
     first.driver.start()
 
-    assert first.samples()["links_resolved_total"] == 1
-    assert other.samples()["links_resolved_total"] == 0
+    assert first.metric_values()["links_resolved_total"] == 1
+    assert other.metric_values()["links_resolved_total"] == 0
     assert not any(family.name.startswith("multipaxos") for family in REGISTRY.collect())
 
 

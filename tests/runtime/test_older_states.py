@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.strategies.support import WITH_MASTER, WITHOUT_MASTER, result_of
+from tests.strategies.support import STRATEGIES_WITH_MASTER, STRATEGIES_WITHOUT_MASTER, result_of
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState
@@ -156,7 +156,7 @@ def test_an_old_cluster_continues_and_learns_its_members(directory: Path) -> Non
     is_keyed = (directory / "A.sqlite3").exists()
     read: Command = ("GET", "last") if is_keyed else ("GET",)
     cluster = SimulatedCluster(
-        strategies=WITH_MASTER if is_keyed else WITHOUT_MASTER,
+        strategies=STRATEGIES_WITH_MASTER if is_keyed else STRATEGIES_WITHOUT_MASTER,
         machine=find_machine("dictionary" if is_keyed else "register"),
         disks=lambda uid: SimulatedDisk(states[uid]),
         tolerant=True,  # The checker has not seen how the existing links were decided.

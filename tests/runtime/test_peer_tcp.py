@@ -4,7 +4,7 @@ The TCP transport for peer messages that are too large for a UDP datagram.
 Queues and connections are bounded. Excess messages are dropped, because the protocol retransmits. A
 connection counts as working once it has lasted PROOF_SECONDS.
 
-MessengerHarness is server A's peer transport on fake sockets. ``from_a`` and ``to_a`` build
+MessengerHarness is server A's peer transport on fake sockets. ``envelope_from_a`` and ``envelope_to_a`` build
 messages from A to B and from B to A, and ``last_attempt`` is A's latest attempt to connect. A
 catch-up carries a snapshot and the chain's first link (the Founding) to a lagging peer.
 """
@@ -15,7 +15,13 @@ import socket
 from dataclasses import replace
 
 import pytest
-from tests.runtime.fake_sockets import FakeConnection, FakeReactor, MessengerHarness, from_a, to_a
+from tests.runtime.fake_sockets import (
+    FakeConnection,
+    FakeReactor,
+    MessengerHarness,
+    envelope_from_a,
+    envelope_to_a,
+)
 from twisted.internet.error import CannotListenError
 
 from composable_paxos import Accept, ProposalID
@@ -41,9 +47,9 @@ FOUNDING = Founding(chain_id="c", machine_kind="register", founders=())
 MEBIBYTE = 2**20
 
 
-def catch_up(size: int, instance: int = 1) -> Envelope:
+def snapshot_message(size: int, instance: int = 1) -> Envelope:
     message = CatchUp(founding=FOUNDING, snapshot=Snapshot(value="x" * size))
-    return from_a(message, instance=instance)
+    return envelope_from_a(message, instance=instance)
 
 
 def accept_message(size: int, sequence: int = 1, proposer: str = "A") -> Accept:
@@ -77,14 +83,14 @@ def incoming_connection(server: MessengerHarness) -> FakeConnection:
 
 def test_the_size_decides_between_udp_and_tcp() -> None:
     server = MessengerHarness()
-    payload_bytes = DATAGRAM_BYTES_MAX - len(encode_envelope(catch_up(0)))
+    payload_bytes = DATAGRAM_BYTES_MAX - len(encode_envelope(snapshot_message(0)))
 
-    server.messenger.send(catch_up(payload_bytes))
-    server.messenger.send(catch_up(payload_bytes + 1))
+    server.messenger.send(snapshot_message(payload_bytes))
+    server.messenger.send(snapshot_message(payload_bytes + 1))
 
     assert len(server.reactor.sent_datagrams) == 1
     assert server.last_attempt.succeed().drain() == framed(
-        encode_envelope(catch_up(payload_bytes + 1))
+        encode_envelope(snapshot_message(payload_bytes + 1))
     )
 
 
@@ -92,7 +98,7 @@ def test_connections_are_made_from_the_configured_address() -> None:
     """A machine may have several addresses: the peers know a server by the configured one."""
     server = MessengerHarness()
 
-    server.messenger.send(catch_up(MEBIBYTE))
+    server.messenger.send(snapshot_message(MEBIBYTE))
 
     assert server.last_attempt.address == ("127.0.0.1", 7102)
     assert server.last_attempt.bind_address == ("127.0.0.1", 0)
@@ -100,13 +106,15 @@ def test_connections_are_made_from_the_configured_address() -> None:
 
 def test_a_connection_is_reused() -> None:
     server = MessengerHarness()
-    server.messenger.send(from_a(accept_message(MEBIBYTE, 1)))
+    server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, 1)))
     connection = server.last_attempt.succeed()
     connection.drain()
 
-    server.messenger.send(from_a(accept_message(MEBIBYTE, 2)))
+    server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, 2)))
 
-    assert read_frames(connection.drain()) == [encode_envelope(from_a(accept_message(MEBIBYTE, 2)))]
+    assert read_frames(connection.drain()) == [
+        encode_envelope(envelope_from_a(accept_message(MEBIBYTE, 2)))
+    ]
     assert len(server.reactor.attempts) == 1
     assert server.dropped == []
 
@@ -116,21 +124,21 @@ def test_each_peer_has_a_connection_of_its_own() -> None:
     server = MessengerHarness()
 
     for uid in "BC":
-        server.messenger.send(replace(catch_up(MEBIBYTE), receiver=uid))
+        server.messenger.send(replace(snapshot_message(MEBIBYTE), receiver=uid))
 
     assert [attempt.address[1] for attempt in server.reactor.attempts] == [7102, 7103]
 
 
 def test_an_idle_connection_is_closed() -> None:
     server = MessengerHarness()
-    server.messenger.send(catch_up(MEBIBYTE))
+    server.messenger.send(snapshot_message(MEBIBYTE))
     connection = server.last_attempt.succeed()
     connection.drain()
 
     server.reactor.advance(stream_sender.IDLE_SECONDS_MAX)
     assert connection.disconnected
     connection.disconnect()
-    server.messenger.send(catch_up(MEBIBYTE))
+    server.messenger.send(snapshot_message(MEBIBYTE))
 
     assert len(server.reactor.attempts) == 2
     assert server.dropped == []
@@ -139,24 +147,24 @@ def test_an_idle_connection_is_closed() -> None:
 def test_a_failed_connection_drops_its_queue_but_not_later_messages() -> None:
     """As with datagrams, the protocol retransmits what it still needs."""
     server = MessengerHarness()
-    server.messenger.send(from_a(accept_message(MEBIBYTE, 1)))
-    server.messenger.send(from_a(accept_message(MEBIBYTE, 2)))
+    server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, 1)))
+    server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, 2)))
     server.last_attempt.fail()
     server.reactor.advance(RETRY_SECONDS_MAX)
 
-    server.messenger.send(from_a(accept_message(MEBIBYTE, 3)))
+    server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, 3)))
     sent = read_frames(server.last_attempt.succeed().drain())
 
     drop_reason = ("cannot reach B: Connection was refused by other side.", "127.0.0.1:7102")
     assert server.dropped == [drop_reason, drop_reason]
     assert server.messenger.refused == {DropReason.UNREACHABLE: 2}
-    assert sent == [encode_envelope(from_a(accept_message(MEBIBYTE, 3)))]
+    assert sent == [encode_envelope(envelope_from_a(accept_message(MEBIBYTE, 3)))]
 
 
 def test_queued_messages_move_to_a_new_connection_after_a_break() -> None:
     server = MessengerHarness()
-    server.messenger.send(from_a(accept_message(MEBIBYTE, 1)))
-    server.messenger.send(from_a(accept_message(MEBIBYTE, 2)))
+    server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, 1)))
+    server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, 2)))
     connection = server.last_attempt.succeed()
     connection.drain_once()
     server.reactor.advance(stream_sender.PROOF_SECONDS)
@@ -164,7 +172,7 @@ def test_queued_messages_move_to_a_new_connection_after_a_break() -> None:
     connection.disconnect()
 
     assert read_frames(server.last_attempt.succeed().drain()) == [
-        encode_envelope(from_a(accept_message(MEBIBYTE, 2)))
+        encode_envelope(envelope_from_a(accept_message(MEBIBYTE, 2)))
     ]
     ((reason, _),) = server.dropped
     assert reason.startswith("a message to B is lost: Connection to the other side was lost")
@@ -172,7 +180,7 @@ def test_queued_messages_move_to_a_new_connection_after_a_break() -> None:
 
 def test_losing_an_idle_connection_is_not_reported() -> None:
     server = MessengerHarness()
-    server.messenger.send(catch_up(MEBIBYTE))
+    server.messenger.send(snapshot_message(MEBIBYTE))
     connection = server.last_attempt.succeed()
     connection.drain()
 
@@ -191,25 +199,25 @@ def test_a_connection_to_a_peers_old_address_is_dropped(*, is_open: bool) -> Non
     config = replace(config, servers={**config.servers, "B": b})
     server = MessengerHarness(config, look_up=lambda address, _: (names[address.host],))
     server.reactor.run_threads()
-    server.messenger.send(catch_up(MEBIBYTE))
+    server.messenger.send(snapshot_message(MEBIBYTE))
     old = server.last_attempt
     connection = old.succeed() if is_open else None
 
     names["b.test"] = ("10.0.0.9", 7102)
     server.reactor.advance(RESOLVE_SECONDS)
     server.reactor.run_threads()
-    server.messenger.send(catch_up(MEBIBYTE, 2))
+    server.messenger.send(snapshot_message(MEBIBYTE, 2))
 
     assert old.is_stopped if connection is None else connection.disconnected
     assert server.last_attempt.address == ("10.0.0.9", 7102)
     assert read_frames(server.last_attempt.succeed().drain()) == [
-        encode_envelope(catch_up(MEBIBYTE, 2))
+        encode_envelope(snapshot_message(MEBIBYTE, 2))
     ]
 
 
 def test_queued_messages_keep_their_order() -> None:
     server = MessengerHarness()
-    envelopes = [from_a(accept_message(MEBIBYTE, sequence)) for sequence in range(5)]
+    envelopes = [envelope_from_a(accept_message(MEBIBYTE, sequence)) for sequence in range(5)]
 
     for envelope in envelopes:
         server.messenger.send(envelope)
@@ -220,37 +228,37 @@ def test_queued_messages_keep_their_order() -> None:
 def test_a_newer_catch_up_replaces_one_that_waits() -> None:
     """The newer snapshot supersedes the older, which would only waste bandwidth."""
     server = MessengerHarness()
-    server.messenger.send(catch_up(MEBIBYTE, 1))
+    server.messenger.send(snapshot_message(MEBIBYTE, 1))
     connection = server.last_attempt.succeed()
     for instance in (2, 3, 4):
-        server.messenger.send(catch_up(MEBIBYTE, instance))
-    server.messenger.send(from_a(accept_message(MEBIBYTE)))
+        server.messenger.send(snapshot_message(MEBIBYTE, instance))
+    server.messenger.send(envelope_from_a(accept_message(MEBIBYTE)))
 
     sent = read_frames(connection.drain())
 
-    in_flight = catch_up(MEBIBYTE, 1)
-    newest = catch_up(MEBIBYTE, 4)
+    in_flight = snapshot_message(MEBIBYTE, 1)
+    newest = snapshot_message(MEBIBYTE, 4)
     other = accept_message(MEBIBYTE)
-    assert sent == [*map(encode_envelope, (in_flight, newest, from_a(other)))]
+    assert sent == [*map(encode_envelope, (in_flight, newest, envelope_from_a(other)))]
     assert server.dropped == []
 
 
 @pytest.mark.slow
 def test_the_queue_for_a_peer_that_does_not_read_is_bounded() -> None:
     server = MessengerHarness()
-    server.messenger.send(from_a(accept_message(MEBIBYTE, 0)))
+    server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, 0)))
     connection = server.last_attempt.succeed()
     count = stream_sender.WAITING_BYTES_MAX // MEBIBYTE + 10
 
     for sequence in range(1, count + 1):
-        server.messenger.send(from_a(accept_message(MEBIBYTE, sequence)))
+        server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, sequence)))
     buffered_bytes = len(connection.value())  # type: ignore[no-untyped-call]
     sent = read_frames(connection.drain())
 
     queued_count = count - server.messenger.refused[DropReason.QUEUE_FULL]
     assert buffered_bytes == stream_sender.CHUNK_BYTES + 4
     assert sent[1:] == [
-        encode_envelope(from_a(accept_message(MEBIBYTE, sequence)))
+        encode_envelope(envelope_from_a(accept_message(MEBIBYTE, sequence)))
         for sequence in range(count - queued_count + 1, count + 1)
     ]
     assert queued_count == stream_sender.WAITING_BYTES_MAX // len(sent[-1])
@@ -259,13 +267,13 @@ def test_the_queue_for_a_peer_that_does_not_read_is_bounded() -> None:
 
 def test_a_stalled_connection_is_dropped() -> None:
     server = MessengerHarness()
-    server.messenger.send(from_a(accept_message(MEBIBYTE, 1)))
+    server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, 1)))
     connection = server.last_attempt.succeed()
     for _ in range(3):
         server.reactor.advance(stream_sender.STALL_SECONDS_MAX - 1)
         connection.drain_once()
         assert not connection.disconnected
-    server.messenger.send(from_a(accept_message(MEBIBYTE, 2)))
+    server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, 2)))
 
     server.reactor.advance(stream_sender.STALL_SECONDS_MAX)
     assert connection.disconnected
@@ -275,7 +283,7 @@ def test_a_stalled_connection_is_dropped() -> None:
         ("a message to B is lost: for 10 seconds nothing more could be sent", "127.0.0.1:7102"),
     ]
     assert read_frames(server.last_attempt.succeed().drain()) == [
-        encode_envelope(from_a(accept_message(MEBIBYTE, 2)))
+        encode_envelope(envelope_from_a(accept_message(MEBIBYTE, 2)))
     ]
 
 
@@ -285,7 +293,7 @@ def test_connections_set_nodelay_and_a_user_timeout() -> None:
     if option is None:
         pytest.skip("this system cannot be told")
     server = MessengerHarness()
-    server.messenger.send(catch_up(MEBIBYTE))
+    server.messenger.send(snapshot_message(MEBIBYTE))
 
     connection = server.last_attempt.succeed()
 
@@ -301,7 +309,7 @@ def test_a_message_longer_than_any_frame_is_dropped_and_counted(
     monkeypatch.setattr("multipaxos.runtime.peers.messenger.MESSAGE_BYTES_MAX", MEBIBYTE)
     server = MessengerHarness()
 
-    server.messenger.send(catch_up(MEBIBYTE))
+    server.messenger.send(snapshot_message(MEBIBYTE))
 
     ((reason, _),) = server.dropped
     assert reason.startswith("cannot be sent: 1048")
@@ -312,7 +320,7 @@ def test_a_message_longer_than_any_frame_is_dropped_and_counted(
 def test_after_closing_nothing_is_sent() -> None:
     server = MessengerHarness()
     for uid in "BC":
-        server.messenger.send(replace(catch_up(MEBIBYTE), receiver=uid))
+        server.messenger.send(replace(snapshot_message(MEBIBYTE), receiver=uid))
     connection = server.reactor.attempts[0].succeed()
     incoming = incoming_connection(server)
 
@@ -320,7 +328,7 @@ def test_after_closing_nothing_is_sent() -> None:
     for transport in (connection, incoming):
         assert transport.disconnected
         transport.disconnect()
-    server.messenger.send(catch_up(MEBIBYTE))
+    server.messenger.send(snapshot_message(MEBIBYTE))
 
     assert server.reactor.attempts[1].is_stopped
     assert not server.port.is_open
@@ -334,7 +342,7 @@ def test_after_closing_nothing_is_sent() -> None:
 
 def test_each_frame_is_delivered_as_a_message() -> None:
     server = MessengerHarness()
-    envelopes = [to_a(accept_message(MEBIBYTE, sequence, "B")) for sequence in range(3)]
+    envelopes = [envelope_to_a(accept_message(MEBIBYTE, sequence, "B")) for sequence in range(3)]
 
     incoming_connection(server).receive(
         b"".join(framed(encode_envelope(envelope)) for envelope in envelopes)
@@ -347,11 +355,11 @@ def test_each_frame_is_delivered_as_a_message() -> None:
 @pytest.mark.parametrize(
     "envelope, drop_reason",
     [
-        (to_a(cluster="test"), DropReason.OTHER_CLUSTER),
-        (to_a(receiver="C"), DropReason.OTHER_RECEIVER),
-        (to_a(sender="X"), DropReason.UNKNOWN_SENDER),
-        (to_a(sender="A"), DropReason.UNKNOWN_SENDER),
-        (to_a(accept_message(1)), DropReason.SENDER_MISMATCH),
+        (envelope_to_a(cluster="test"), DropReason.OTHER_CLUSTER),
+        (envelope_to_a(receiver="C"), DropReason.OTHER_RECEIVER),
+        (envelope_to_a(sender="X"), DropReason.UNKNOWN_SENDER),
+        (envelope_to_a(sender="A"), DropReason.UNKNOWN_SENDER),
+        (envelope_to_a(accept_message(1)), DropReason.SENDER_MISMATCH),
     ],
 )
 def test_frames_pass_the_same_checks_as_datagrams(
@@ -362,11 +370,11 @@ def test_frames_pass_the_same_checks_as_datagrams(
     connection = incoming_connection(server)
 
     connection.receive(framed(encode_envelope(envelope)))
-    connection.receive(framed(encode_envelope(to_a())))
+    connection.receive(framed(encode_envelope(envelope_to_a())))
 
     assert server.messenger.refused == {drop_reason: 1}
     assert server.dropped[0][1] == "127.0.0.1:40000"
-    assert server.received == [to_a()]
+    assert server.received == [envelope_to_a()]
 
 
 def server_with_remote_peers() -> MessengerHarness:
@@ -384,9 +392,9 @@ def test_a_message_must_come_from_its_senders_host() -> None:
     for host in ("127.0.0.2", "127.0.0.3"):
         connection = server.port.connect(host)
         assert connection is not None
-        connection.receive(framed(encode_envelope(to_a())))
+        connection.receive(framed(encode_envelope(envelope_to_a())))
 
-    assert server.received == [to_a()]
+    assert server.received == [envelope_to_a()]
     assert server.dropped == [
         ("B sends from 127.0.0.2:7101, not from this address", "127.0.0.3:40000"),
     ]
@@ -425,21 +433,23 @@ def test_garbage_in_a_frame_is_dropped_and_counted() -> None:
     server = MessengerHarness()
 
     incoming_connection(server).receive(
-        framed(b"{") + framed(b"") + framed(encode_envelope(to_a()))
+        framed(b"{") + framed(b"") + framed(encode_envelope(envelope_to_a()))
     )
 
     assert server.messenger.refused == {DropReason.MALFORMED: 2}
-    assert server.received == [to_a()]
+    assert server.received == [envelope_to_a()]
 
 
 def test_a_frame_that_is_too_long_ends_the_connection() -> None:
     server = MessengerHarness()
     connection = incoming_connection(server)
 
-    connection.receive(framed(encode_envelope(to_a())) + b"\xff\xff\xff\xff" + b"x" * 100_000)
+    connection.receive(
+        framed(encode_envelope(envelope_to_a())) + b"\xff\xff\xff\xff" + b"x" * 100_000
+    )
 
     assert connection.disconnected
-    assert server.received == [to_a()]
+    assert server.received == [envelope_to_a()]
     assert server.messenger.refused[DropReason.MALFORMED] >= 1
     assert server.dropped[0] == (
         f"malformed datagram: a frame of 4294967295 bytes, more than {FRAME_BYTES_MAX}",
@@ -482,7 +492,7 @@ def test_frames_that_arrive_together_are_delivered_as_a_batch() -> None:
     batch_sizes: list[int] = []
     server.messenger.on_envelopes = lambda *batch: batch_sizes.append(len(batch))
 
-    incoming_connection(server).receive(3 * framed(encode_envelope(to_a())) + b"\x00")
+    incoming_connection(server).receive(3 * framed(encode_envelope(envelope_to_a())) + b"\x00")
 
     assert batch_sizes == [3]
 

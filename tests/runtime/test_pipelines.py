@@ -318,8 +318,8 @@ def test_a_disconnect_drops_the_requests_not_yet_proposed() -> None:
     assert transport.take() == b""
     assert server.pending == []
     assert not server.port.connections
-    assert not server.leftover_calls()
-    assert server.served == [([("SET", "a"), ("GET",)], Unknown, 0)]
+    assert not server.stop_and_list_timers()
+    assert server.reported_to_metrics == [([("SET", "a"), ("GET",)], Unknown, 0)]
 
 
 def test_info_counts_each_request_of_a_pipeline() -> None:

@@ -3,14 +3,14 @@ Tests the nonces that match a peer's reply (IAmAt) to a server's probe (WhereAre
 
 The prober appends a nonce to ``birth``, its incarnation id, which survives restarts. The reply
 echoes both in ``asked_in``. ``MessengerHarness`` is server A's peer transport on fake sockets;
-``from_a`` and ``to_a`` put a message into an envelope from A to B, or from B to A.
+``envelope_from_a`` and ``envelope_to_a`` put a message into an envelope from A to B, or from B to A.
 """
 
 from dataclasses import replace
 from typing import Any
 
 import pytest
-from tests.runtime.fake_sockets import B_ADDRESS, MessengerHarness, from_a, to_a
+from tests.runtime.fake_sockets import B_ADDRESS, MessengerHarness, envelope_from_a, envelope_to_a
 
 from multipaxos.chain.links import Founding
 from multipaxos.chain.messages import IAmAt, WhereAreYou
@@ -36,7 +36,7 @@ def probe_reply(probe_id: str) -> IAmAt:
 
 def send_probe(server: MessengerHarness, sent_at: float = 0.0) -> WhereAreYou:
     """Send a probe from A to B, and return the probe as it was transmitted."""
-    server.messenger.send(from_a(WhereAreYou(birth="4f1c", release=1, asked_at=sent_at)))
+    server.messenger.send(envelope_from_a(WhereAreYou(birth="4f1c", release=1, asked_at=sent_at)))
     message = decode_envelope(server.reactor.sent_datagrams[-1][0]).message
     assert isinstance(message, WhereAreYou)
     return message
@@ -46,15 +46,15 @@ def test_a_reply_to_an_earlier_process_run_is_refused() -> None:
     """An attacker may have recorded the reply before the disk was rolled back."""
     earlier_run = MessengerHarness()
     current_run = MessengerHarness()
-    recorded = to_a(probe_reply(send_probe(earlier_run).birth))
-    current = to_a(probe_reply(send_probe(current_run).birth))
+    recorded = envelope_to_a(probe_reply(send_probe(earlier_run).birth))
+    current = envelope_to_a(probe_reply(send_probe(current_run).birth))
 
     earlier_run.receive(recorded)
     current_run.receive(recorded)
-    current_run.receive(to_a(probe_reply("4f1c")))
+    current_run.receive(envelope_to_a(probe_reply("4f1c")))
     current_run.receive(current)
 
-    assert earlier_run.received == current_run.received == [to_a(probe_reply("4f1c"))]
+    assert earlier_run.received == current_run.received == [envelope_to_a(probe_reply("4f1c"))]
     assert current_run.messenger.refused == {DropReason.STALE_REPLY: 2}
     assert "from before this start" in current_run.dropped[0][0]
 
@@ -66,7 +66,7 @@ def test_a_reply_gets_the_time_of_its_probe(monkeypatch: pytest.MonkeyPatch) -> 
     sent = [send_probe(server, sent_at) for sent_at in (1.0, 2.0, 3.0)]
 
     for probe in reversed(sent):
-        server.receive(to_a(replace(probe_reply(probe.birth), asked_at=9.0)))
+        server.receive(envelope_to_a(replace(probe_reply(probe.birth), asked_at=9.0)))
 
     replies: list[Any] = [envelope.message for envelope in server.received]
     assert [reply.asked_at for reply in replies] == [3.0, 2.0]
@@ -77,10 +77,10 @@ def test_a_reply_gets_the_time_of_its_probe(monkeypatch: pytest.MonkeyPatch) -> 
 def test_a_reply_echoes_the_nonce_of_the_probe(birth: str) -> None:
     server = MessengerHarness()
 
-    server.receive(to_a(WhereAreYou(birth=birth, release=1)))
-    server.messenger.send(from_a(probe_reply("07be")))
+    server.receive(envelope_to_a(WhereAreYou(birth=birth, release=1)))
+    server.messenger.send(envelope_from_a(probe_reply("07be")))
 
-    assert server.received == [to_a(WhereAreYou(birth="07be", release=1))]
+    assert server.received == [envelope_to_a(WhereAreYou(birth="07be", release=1))]
     assert server.reactor.sent_datagrams == [
-        (encode_envelope(from_a(probe_reply(birth))), B_ADDRESS)
+        (encode_envelope(envelope_from_a(probe_reply(birth))), B_ADDRESS)
     ]

@@ -38,7 +38,7 @@ NOT_A_MEMBER_ERROR = "-CLUSTERDOWN not done: this server is not a member of the 
 class EncryptedCluster(Cluster):
     """Servers that exchange datagrams. Each has a folder with its configuration, key and state."""
 
-    may_halt = True
+    allows_server_halts = True
 
     def __init__(self, folder: Path) -> None:
         CliRunner().invoke(main, ["keygen", str(folder / "first.key")])

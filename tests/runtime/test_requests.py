@@ -26,7 +26,7 @@ from multipaxos.front_end.requests.ids import new_client_id
 from multipaxos.loop import worker_thread
 from multipaxos.machines.keyspace.cost import CostMeter
 from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
-from multipaxos.machines.pipelines import PIPELINE_NAMES, pack_conditional
+from multipaxos.machines.pipelines import PIPELINE_NAMES, pack_conditional_transaction
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.runtime.node.admission import (
@@ -207,7 +207,7 @@ def test_a_transaction_that_would_stall_the_cluster_is_refused(
     requests, reactor = start_server(version=version)
     submit_all(requests, reactor, f"SET k {'é' * 2**20}")
     commands = [("INCR", "n"), *[("APPEND", "k", "y")] * 1000]
-    transaction = pack_conditional(conditions=[], commands=commands)
+    transaction = pack_conditional_transaction(conditions=[], commands=commands)
 
     assert submit_all(requests, reactor, " ".join(transaction)) == [outcome]
     assert list(requests.driver.replica.snapshot.value) == ["k"]

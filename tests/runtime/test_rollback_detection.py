@@ -18,9 +18,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.runtime.fake_sockets import MessengerHarness, from_a, to_a
+from tests.runtime.fake_sockets import MessengerHarness, envelope_from_a, envelope_to_a
 from tests.runtime.test_probes import probe_reply
-from tests.strategies.support import WITH_MASTER, WITHOUT_MASTER
+from tests.strategies.support import STRATEGIES_WITH_MASTER, STRATEGIES_WITHOUT_MASTER
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, Prepare, ProposalID
@@ -41,7 +41,11 @@ from multipaxos.runtime.rollback_detection import PROCESS_RUNS_MAX, SaveCount
 
 FOR_EACH_STRATEGY_SET = pytest.mark.parametrize(
     "strategies",
-    [WITHOUT_MASTER, WITH_MASTER, strategy_names(master=True, without=[SHORTCUTS])],
+    [
+        STRATEGIES_WITHOUT_MASTER,
+        STRATEGIES_WITH_MASTER,
+        strategy_names(master=True, without=[SHORTCUTS]),
+    ],
     ids=["no master", "master", "plain"],
 )
 SAVE_COUNT = "4f1c", "a3e0", 812
@@ -185,7 +189,7 @@ def test_a_rollback_that_loses_only_an_acceptance_is_detected() -> None:
 @pytest.mark.parametrize("is_late", [False, True])
 def test_a_rollback_to_before_the_first_vote_is_detected(is_late: bool) -> None:
     """The restored state is blank, but has the id of an incarnation that has voted since."""
-    cluster = running_cluster(WITHOUT_MASTER)
+    cluster = running_cluster(STRATEGIES_WITHOUT_MASTER)
     write(cluster)
     cluster.crash("B")
     cluster.put_back("B", DurableState(birth="birth-of-B", snapshot=Snapshot()))
@@ -205,7 +209,7 @@ def test_a_rollback_to_before_the_first_vote_is_detected(is_late: bool) -> None:
 
 
 def test_startup_waits_only_for_an_unresponsive_peer_and_only_briefly() -> None:
-    cluster = running_cluster(WITHOUT_MASTER, weather=NONE)
+    cluster = running_cluster(STRATEGIES_WITHOUT_MASTER, weather=NONE)
     waits = []
     for down in ("B", "BC"):
         for uid in down:
@@ -230,7 +234,7 @@ def test_the_members_are_known_before_the_peers_are_probed() -> None:
             super().__init__(*arguments, **ports)
             self.host = replace(self.host, on_cluster_config=configs.append)
 
-    cluster = running_cluster(WITHOUT_MASTER, driver_class=ConfigRecordingDriver)
+    cluster = running_cluster(STRATEGIES_WITHOUT_MASTER, driver_class=ConfigRecordingDriver)
     cluster.crash("A")
     configs.clear()
 
@@ -240,7 +244,7 @@ def test_the_members_are_known_before_the_peers_are_probed() -> None:
 
 
 def test_a_lost_probe_is_repeated_in_time() -> None:
-    cluster = running_cluster(WITHOUT_MASTER)
+    cluster = running_cluster(STRATEGIES_WITHOUT_MASTER)
     roll_back_disk(cluster)
     cluster.partition("B", "AC")
     cluster.start("B")
@@ -254,7 +258,8 @@ def test_a_lost_probe_is_repeated_in_time() -> None:
 def test_a_rollback_detected_late_ends_a_masters_incarnation_and_lease() -> None:
     """Only A knows of the later save, and A is unreachable when B starts."""
     cluster = running_cluster(
-        WITHOUT_MASTER, equipment={"B": ReplicaSpec(compose(WITH_MASTER), Settings())}
+        STRATEGIES_WITHOUT_MASTER,
+        equipment={"B": ReplicaSpec(compose(STRATEGIES_WITH_MASTER), Settings())},
     )
     disk_image = roll_back_disk(cluster)
     cluster.crash("C")
@@ -276,7 +281,7 @@ def test_a_rollback_detected_late_ends_a_masters_incarnation_and_lease() -> None
 
 
 def test_a_peer_remembers_only_the_last_process_runs() -> None:
-    cluster = running_cluster(WITHOUT_MASTER)
+    cluster = running_cluster(STRATEGIES_WITHOUT_MASTER)
     for _ in range(PROCESS_RUNS_MAX + 3):
         cluster.crash("B")
         cluster.start("B")
@@ -304,7 +309,7 @@ def test_save_counts_survive_the_codec(
     message: Accept | Accepted | IAmAt, decided_by: ProposalID | None, count: SaveCount | None
 ) -> None:
     """Equality of envelopes ignores the save count, so the test compares it separately."""
-    envelope = replace(to_a(message), save_count=count, decided_by=decided_by)
+    envelope = replace(envelope_to_a(message), save_count=count, decided_by=decided_by)
 
     decoded = envelopes.decode_envelope(envelopes.Encoder().encode(envelope))
 
@@ -322,13 +327,13 @@ def test_save_counts_go_only_to_a_peer_that_supports_them() -> None:
 
     def sends_save_counts() -> list[bool]:
         for message in messages:
-            server.messenger.send(replace(from_a(message), save_count=SAVE_COUNT))
+            server.messenger.send(replace(envelope_from_a(message), save_count=SAVE_COUNT))
         return [b"stamp" in text for text, _ in server.reactor.sent_datagrams[-3:]]
 
     results = [sends_save_counts()]
     older_release = 3
     for release in (RELEASE, older_release):
-        server.receive(to_a(WhereAreYou(birth="07be", release=release)))
+        server.receive(envelope_to_a(WhereAreYou(birth="07be", release=release)))
         results.append(sends_save_counts())
 
     assert results == [[False] * 3, [True, True, False], [False] * 3]
@@ -346,8 +351,8 @@ class LegacyStrategy(BaseReplicatedValue):
 
 def test_the_removed_strategy_vouching_is_still_accepted() -> None:
     assert "vouching" not in STRATEGIES
-    assert strategy_names(master=True, without=["vouching"]) == WITH_MASTER
-    assert strategy_names(master=True, extra=["vouching"]) == WITH_MASTER
+    assert strategy_names(master=True, without=["vouching"]) == STRATEGIES_WITH_MASTER
+    assert strategy_names(master=True, extra=["vouching"]) == STRATEGIES_WITH_MASTER
     compose([*strategy_names(master=True, extra=[f"{__name__}:LegacyStrategy"]), "vouching"])
     stage = Stage()
     for command in ("with vouching", "crash B", "restart B", "fire B vouch"):

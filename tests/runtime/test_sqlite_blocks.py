@@ -5,7 +5,7 @@ If a state machine is keyed (its state is a map), a checkpoint appends only the 
 log of blocks. Superseded entries are garbage, which is eventually collected. The row in the table
 ``snapshot`` names the checkpoint's link (``instance``) and the blocks that it needs.
 
-``set_link`` returns a link with a SET command. ``save_after`` applies links to a state, and returns
+``link_with_set`` returns a link with a SET command. ``save_after`` applies links to a state, and returns
 the resulting ``Save`` without writing it.
 """
 
@@ -22,11 +22,11 @@ from immutables import Map
 from tests.runtime.saves import (
     command_link,
     initial_state,
+    link_with_set,
     query_rows,
     reload_state,
     save_after,
     save_links,
-    set_link,
     sqlite_storage,
 )
 from typing_extensions import override
@@ -51,7 +51,7 @@ def _frequent_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
 def set_links(*pairs: tuple[str, str], start: int = 1) -> Iterator[Link]:
     """Yield a link for each pair of key and value."""
     for sequence, (key, value) in enumerate(pairs, start):
-        yield set_link(key, value, sequence=sequence)
+        yield link_with_set(key, value, sequence=sequence)
 
 
 def block_bytes(directory: Path) -> int:
@@ -109,7 +109,7 @@ def test_the_log_grows_with_the_data_and_not_with_time(
         live_bytes = block_bytes(tmp_path)
         sizes = []
         for n in range(1500):
-            link = set_link(f"key-{n % 7}", f"{n // 7 % period:064d}", sequence=n + 1)
+            link = link_with_set(f"key-{n % 7}", f"{n // 7 % period:064d}", sequence=n + 1)
             save = save_after(state, link)
             disk.save(save)
             state = save.state
@@ -130,7 +130,7 @@ def test_garbage_is_collected_across_restarts(
         with closing(sqlite_storage(tmp_path)) as disk:
             disk.load()
             for n in range(12):
-                link = set_link(
+                link = link_with_set(
                     f"key-{n}", f"{process_run:064d}", sequence=process_run * 12 + n + 1
                 )
                 save = save_after(state, link)
@@ -159,7 +159,7 @@ def test_a_checkpoint_includes_changes_from_before_a_restart(tmp_path: Path) -> 
     for n in range(12):
         with closing(sqlite_storage(tmp_path)) as disk:
             disk.load()
-            save = save_after(state, set_link(f"key-{n}", "new" * 30, sequence=n + 1))
+            save = save_after(state, link_with_set(f"key-{n}", "new" * 30, sequence=n + 1))
             disk.save(save)
             state = save.state
 
@@ -281,7 +281,7 @@ def test_a_kill_at_any_step_of_a_checkpoint_leaves_a_consistent_state(
         assert disk._database is not None  # noqa: SLF001 - to trace each SQL statement
         disk._database.set_trace_callback(copy)  # noqa: SLF001
         for n in range(6):
-            link = set_link(f"k{n % 2}", str(n) * 300, sequence=2 * n)
+            link = link_with_set(f"k{n % 2}", str(n) * 300, sequence=2 * n)
             save = save_after(
                 states[-1], link, command_link("DEL", f"k{n % 3}", sequence=2 * n + 1)
             )

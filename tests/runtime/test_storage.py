@@ -28,7 +28,7 @@ from typing import Any
 
 import pytest
 from hypothesis import given, settings
-from tests.client.forked import FORK_MARKS, run_in_child
+from tests.client.forked import FORKING_TEST_MARKS, run_in_child
 from tests.runtime import generators
 from typing_extensions import override
 
@@ -51,10 +51,10 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, default_directory
-from multipaxos.runtime.storage.base import SUFFIXES, FileStorage
+from multipaxos.runtime.storage.base import STATE_FILE_SUFFIXES, FileStorage
 from multipaxos.runtime.storage.file_system import RealFileSystem
 
-pytestmark = FORK_MARKS
+pytestmark = FORKING_TEST_MARKS
 
 NEEDS_FDATASYNC = pytest.mark.skipif(
     not hasattr(os, "fdatasync"), reason="needs the calls with which Linux syncs"
@@ -94,7 +94,7 @@ class Disk:
     @property
     def path(self) -> Path:
         """The file that holds the state."""
-        return self.directory / f"A{SUFFIXES[self.kind.kind]}"
+        return self.directory / f"A{STATE_FILE_SUFFIXES[self.kind.kind]}"
 
     def open(self, kind: type[FileStorage] | None = None, **changes: Any) -> FileStorage:
         """Return a storage that has opened nothing yet."""

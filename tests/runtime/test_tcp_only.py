@@ -2,15 +2,21 @@
 Tests the mode that sends all peer messages over TCP, and the backoff between reconnections.
 
 ``MessengerHarness`` is server A's peer transport on fake sockets, and records the attempts to
-connect. ``catch_up`` returns a state transfer of a given size. A connection counts as successful
+connect. ``snapshot_message`` returns a state transfer of a given size. A connection counts as successful
 once it has lasted ``PROOF_SECONDS``.
 """
 
 from dataclasses import replace
 
 import pytest
-from tests.runtime.fake_sockets import FakeConnection, MessengerHarness, from_a
-from tests.runtime.test_peer_tcp import MEBIBYTE, accept_message, catch_up, framed, read_frames
+from tests.runtime.fake_sockets import FakeConnection, MessengerHarness, envelope_from_a
+from tests.runtime.test_peer_tcp import (
+    MEBIBYTE,
+    accept_message,
+    framed,
+    read_frames,
+    snapshot_message,
+)
 
 from multipaxos.chain.messages import Envelope
 from multipaxos.runtime.codec import encode_envelope
@@ -28,7 +34,7 @@ REFUSED = ("cannot reach B: Connection was refused by other side.", "127.0.0.1:7
 
 def short_message(sequence: int, size: int = 1) -> Envelope:
     """Return a short message from A to B."""
-    return from_a(accept_message(size, sequence))
+    return envelope_from_a(accept_message(size, sequence))
 
 
 def connect(server: MessengerHarness, envelope: Envelope) -> FakeConnection:
@@ -45,13 +51,14 @@ def connect(server: MessengerHarness, envelope: Envelope) -> FakeConnection:
 @pytest.mark.parametrize("tcp_only", [False, True], ids=["auto", "tcp"])
 def test_a_short_message_is_a_datagram_unless_all_goes_over_tcp(*, tcp_only: bool) -> None:
     server = MessengerHarness(tcp_only=tcp_only)
-    payload_bytes = UNFRAGMENTED_BYTES - len(encode_envelope(catch_up(0)))
+    payload_bytes = UNFRAGMENTED_BYTES - len(encode_envelope(snapshot_message(0)))
     encoded = [
-        encode_envelope(envelope) for envelope in (short_message(1), catch_up(payload_bytes))
+        encode_envelope(envelope)
+        for envelope in (short_message(1), snapshot_message(payload_bytes))
     ]
 
     server.messenger.send(short_message(1))
-    server.messenger.send(catch_up(payload_bytes))
+    server.messenger.send(snapshot_message(payload_bytes))
 
     if tcp_only:
         assert read_frames(server.last_attempt.succeed().drain()) == encoded
@@ -75,7 +82,7 @@ def test_a_tcp_only_server_still_accepts_datagrams() -> None:
 
 def test_a_short_message_does_not_wait_behind_a_long_one() -> None:
     server = MessengerHarness(tcp_only=True)
-    long = connect(server, catch_up(MEBIBYTE))
+    long = connect(server, snapshot_message(MEBIBYTE))
     first_chunk = long.drain_once()
 
     connection = connect(server, short_message(1))
@@ -85,7 +92,7 @@ def test_a_short_message_does_not_wait_behind_a_long_one() -> None:
     assert (sent, connection.drain()) == tuple(
         framed(encode_envelope(short_message(sequence))) for sequence in (1, 2)
     )
-    assert first_chunk + long.drain() == framed(encode_envelope(catch_up(MEBIBYTE)))
+    assert first_chunk + long.drain() == framed(encode_envelope(snapshot_message(MEBIBYTE)))
 
 
 def test_short_messages_are_sent_together_and_in_their_order() -> None:

@@ -1,7 +1,7 @@
 """
 Tests how servers exchange messages over UDP: receiving, sending, listening and DNS lookups.
 
-``MessengerHarness`` is server A's peer transport on fake sockets. ``from_a`` and ``to_a`` put a
+``MessengerHarness`` is server A's peer transport on fake sockets. ``envelope_from_a`` and ``envelope_to_a`` put a
 message into an envelope from A to B, or from B to A. ``Sync`` reports a server's position in the
 chain. ``WhereAreYou`` asks for that position, and its ``birth`` is the sender's incarnation id.
 ``Charter`` holds the cluster's members and its replicated settings (``Rules``).
@@ -18,7 +18,13 @@ from typing import Any
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
-from tests.runtime.fake_sockets import B_ADDRESS, FakeReactor, MessengerHarness, from_a, to_a
+from tests.runtime.fake_sockets import (
+    B_ADDRESS,
+    FakeReactor,
+    MessengerHarness,
+    envelope_from_a,
+    envelope_to_a,
+)
 from twisted.internet.error import CannotListenError
 
 from composable_paxos import LOWEST, Accept, Accepted, Nack, Prepare, Promise, ProposalID
@@ -32,7 +38,7 @@ from multipaxos.runtime.peers.encryption import ENCRYPTED_PREFIX
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
 from multipaxos.runtime.peers.messenger import READ_BATCH_MAX, PeerMessenger
 from multipaxos.runtime.peers.receiving import DropReason
-from multipaxos.runtime.peers.removal_notices import NOTICE_PREFIX
+from multipaxos.runtime.peers.removal_notices import REMOVAL_NOTICE_PREFIX
 from multipaxos.runtime.peers.resolver import (
     REFRESH_SECONDS_MIN,
     RESOLVE_SECONDS,
@@ -62,9 +68,9 @@ PROPOSAL_2B = ProposalID(2, "B")
 def test_a_valid_message_is_delivered(message: Any) -> None:
     server = MessengerHarness()
 
-    server.receive(to_a(message))
+    server.receive(envelope_to_a(message))
 
-    assert server.received == [to_a(message)]
+    assert server.received == [envelope_to_a(message)]
     assert server.dropped == []
 
 
@@ -81,53 +87,63 @@ def test_only_a_valid_message_marks_a_peer_as_responsive() -> None:
         now=lambda: now[0],
     )
     messenger.listen(FakeReactor())
-    probe = to_a(WhereAreYou(birth="4f1c"))
+    probe = envelope_to_a(WhereAreYou(birth="4f1c"))
 
-    for envelope in (to_a(), to_a(), probe, to_a(cluster="test")):
+    for envelope in (envelope_to_a(), envelope_to_a(), probe, envelope_to_a(cluster="test")):
         messenger.receive([(encode_envelope(envelope), B_ADDRESS)])
         now[0] += 1
 
-    assert (status_messages, messenger.last_heard) == ([to_a(), probe], {"B": 3.0})
+    assert (status_messages, messenger.last_heard) == ([envelope_to_a(), probe], {"B": 3.0})
 
 
 @pytest.mark.parametrize(
     "envelope, address, drop_reason, expected_text",
     [
         (
-            to_a(cluster="test"),
+            envelope_to_a(cluster="test"),
             B_ADDRESS,
             DropReason.OTHER_CLUSTER,
             "a message from another cluster, test",
         ),
-        (to_a(receiver="C"), B_ADDRESS, DropReason.OTHER_RECEIVER, "a message to C, not A"),
-        (to_a(sender="X"), B_ADDRESS, DropReason.UNKNOWN_SENDER, "X is not another server"),
         (
-            to_a(sender="A"),
+            envelope_to_a(receiver="C"),
+            B_ADDRESS,
+            DropReason.OTHER_RECEIVER,
+            "a message to C, not A",
+        ),
+        (
+            envelope_to_a(sender="X"),
+            B_ADDRESS,
+            DropReason.UNKNOWN_SENDER,
+            "X is not another server",
+        ),
+        (
+            envelope_to_a(sender="A"),
             ("127.0.0.1", 7101),
             DropReason.UNKNOWN_SENDER,
             "A is not another server",
         ),
         (
-            to_a(),
+            envelope_to_a(),
             ("127.0.0.1", 7103),
             DropReason.WRONG_ADDRESS,
             "B sends from 127.0.0.1:7102, not from this address",
         ),
-        (to_a(), ("127.0.0.2", 7102), DropReason.WRONG_ADDRESS, "B sends from"),
+        (envelope_to_a(), ("127.0.0.2", 7102), DropReason.WRONG_ADDRESS, "B sends from"),
         (
-            to_a(Prepare(proposal_id=PROPOSAL_2A)),
+            envelope_to_a(Prepare(proposal_id=PROPOSAL_2A)),
             B_ADDRESS,
             DropReason.SENDER_MISMATCH,
             "B claims to be A",
         ),
         (
-            to_a(Accept(proposal_id=ProposalID(2, "C"), value=Nothing())),
+            envelope_to_a(Accept(proposal_id=ProposalID(2, "C"), value=Nothing())),
             B_ADDRESS,
             DropReason.SENDER_MISMATCH,
             "B claims to be C",
         ),
         (
-            to_a(
+            envelope_to_a(
                 Promise(
                     acceptor="C", proposal_id=PROPOSAL_2A, accepted_id=LOWEST, accepted_value=None
                 )
@@ -137,13 +153,13 @@ def test_only_a_valid_message_marks_a_peer_as_responsive() -> None:
             "claims to be C",
         ),
         (
-            to_a(Accepted(acceptor="A", proposal_id=PROPOSAL_2A, value=Nothing())),
+            envelope_to_a(Accepted(acceptor="A", proposal_id=PROPOSAL_2A, value=Nothing())),
             B_ADDRESS,
             DropReason.SENDER_MISMATCH,
             "claims to be A",
         ),
         (
-            to_a(Nack(acceptor="C", proposal_id=PROPOSAL_2A, promised_id=PROPOSAL_2B)),
+            envelope_to_a(Nack(acceptor="C", proposal_id=PROPOSAL_2A, promised_id=PROPOSAL_2B)),
             B_ADDRESS,
             DropReason.SENDER_MISMATCH,
             "claims to be C",
@@ -166,25 +182,25 @@ def test_a_misaddressed_message_is_refused_counted_and_logged(
 
 @given(st.binary(max_size=100))
 @example(ENCRYPTED_PREFIX)
-@example(NOTICE_PREFIX)
+@example(REMOVAL_NOTICE_PREFIX)
 def test_garbage_is_counted_and_never_raises(datagram: bytes) -> None:
     server = MessengerHarness()
 
     server.messenger.receive([(datagram, B_ADDRESS)])
-    server.receive(to_a())
+    server.receive(envelope_to_a())
 
-    if datagram.startswith((ENCRYPTED_PREFIX, NOTICE_PREFIX)):
+    if datagram.startswith((ENCRYPTED_PREFIX, REMOVAL_NOTICE_PREFIX)):
         assert server.messenger.refused == {DropReason.UNKNOWN_KEY: 1}
     else:
         assert server.messenger.refused == {DropReason.MALFORMED: 1}
         assert server.dropped[0][0].startswith("malformed datagram: ")
-    assert server.received == [to_a()]
+    assert server.received == [envelope_to_a()]
 
 
 def test_datagrams_that_arrive_together_are_delivered_as_a_batch() -> None:
     """A busy server then saves once for the whole batch."""
     server = MessengerHarness()
-    datagram = (encode_envelope(to_a()), B_ADDRESS)
+    datagram = (encode_envelope(envelope_to_a()), B_ADDRESS)
     server.reactor.handle.incoming.extend([datagram] * (READ_BATCH_MAX + 1))
     batch_sizes: list[int] = []
     server.messenger.on_envelopes = lambda *batch: batch_sizes.append(len(batch))
@@ -222,9 +238,9 @@ def test_an_ipv6_address_is_logged_in_brackets() -> None:
 def test_a_message_is_one_datagram_to_the_configured_address() -> None:
     server = MessengerHarness()
 
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
 
-    assert server.reactor.sent_datagrams == [(encode_envelope(from_a()), B_ADDRESS)]
+    assert server.reactor.sent_datagrams == [(encode_envelope(envelope_from_a()), B_ADDRESS)]
 
 
 @pytest.mark.parametrize(
@@ -241,10 +257,10 @@ def test_a_send_that_fails_is_counted_and_the_next_one_is_tried(
 ) -> None:
     server = MessengerHarness()
     server.reactor.error = error
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
     server.reactor.error = None
 
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
 
     ((reason, address),) = server.dropped
     assert reason.startswith("cannot reach B: ")
@@ -257,7 +273,7 @@ def test_a_send_that_fails_is_counted_and_the_next_one_is_tried(
 def test_a_message_that_cannot_be_encoded_is_counted() -> None:
     server = MessengerHarness()
 
-    server.messenger.send(from_a(cluster="\ud800"))
+    server.messenger.send(envelope_from_a(cluster="\ud800"))
 
     assert server.messenger.refused == {DropReason.UNSENDABLE: 1}
     assert server.dropped[0][0].startswith("cannot be sent: ")
@@ -267,7 +283,7 @@ def test_a_message_that_cannot_be_encoded_is_counted() -> None:
 def test_a_message_to_an_unknown_server_is_counted() -> None:
     server = MessengerHarness()
 
-    server.messenger.send(replace(from_a(), receiver="X"))
+    server.messenger.send(replace(envelope_from_a(), receiver="X"))
 
     assert server.dropped == [("cannot reach X: there is no other server with that name", "X")]
 
@@ -277,7 +293,7 @@ def test_after_closing_nothing_is_sent_and_nothing_raises() -> None:
     server = MessengerHarness()
 
     server.messenger.close()
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
     server.messenger.close()
 
     assert not server.reactor.is_open
@@ -395,13 +411,15 @@ def test_a_name_is_looked_up_in_a_thread_and_then_used() -> None:
     dns = FakeDns()
     dns.records["b.example.com"] = (("10.0.0.2", 7102), ("10.0.0.3", 7102))
     server = MessengerHarness(config_with_host_name(), look_up=dns)
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
     assert server.dropped == [("cannot reach B: b.example.com is still being looked up", "B")]
 
     server.reactor.run_threads()
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
 
-    assert server.reactor.sent_datagrams == [(encode_envelope(from_a()), ("10.0.0.2", 7102))]
+    assert server.reactor.sent_datagrams == [
+        (encode_envelope(envelope_from_a()), ("10.0.0.2", 7102))
+    ]
     assert dns.queries == ["b.example.com"]
 
 
@@ -413,7 +431,7 @@ def test_a_message_may_come_from_any_address_of_a_name() -> None:
     server.reactor.run_threads()
 
     for host in ("10.0.0.2", "10.0.0.3", "10.0.0.4"):
-        server.receive(to_a(), (host, 7102))
+        server.receive(envelope_to_a(), (host, 7102))
 
     assert len(server.received) == 2
     assert server.dropped == [
@@ -425,7 +443,7 @@ def test_a_peer_whose_name_appears_later_is_found() -> None:
     dns = FakeDns()
     server = MessengerHarness(config_with_host_name(), look_up=dns)
     server.reactor.run_threads()
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
     assert server.dropped[0][0] == (
         "cannot reach B: b.example.com cannot be looked up: Name or service not known"
     )
@@ -433,7 +451,7 @@ def test_a_peer_whose_name_appears_later_is_found() -> None:
     dns.records["b.example.com"] = (("10.0.0.2", 7102),)
     server.reactor.advance(RESOLVE_SECONDS)
     server.reactor.run_threads()
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
 
     assert len(server.reactor.sent_datagrams) == 1
 
@@ -448,7 +466,7 @@ def test_a_name_that_cannot_be_looked_up_any_more_keeps_its_address() -> None:
     del dns.records["b.example.com"]
     server.reactor.advance(RESOLVE_SECONDS)
     server.reactor.run_threads()
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
 
     assert len(server.reactor.sent_datagrams) == 1
 
@@ -462,14 +480,16 @@ def test_a_server_that_has_moved_is_found_within_a_second() -> None:
 
     dns.records["b.example.com"] = (("10.0.0.9", 7102),)
     for _ in range(10):
-        server.receive(to_a(), ("10.0.0.9", 7102))
+        server.receive(envelope_to_a(), ("10.0.0.9", 7102))
     server.reactor.advance(REFRESH_SECONDS_MIN)
     server.reactor.run_threads()
-    server.receive(to_a(), ("10.0.0.9", 7102))
-    server.messenger.send(from_a())
+    server.receive(envelope_to_a(), ("10.0.0.9", 7102))
+    server.messenger.send(envelope_from_a())
 
     assert len(server.received) == 1
-    assert server.reactor.sent_datagrams == [(encode_envelope(from_a()), ("10.0.0.9", 7102))]
+    assert server.reactor.sent_datagrams == [
+        (encode_envelope(envelope_from_a()), ("10.0.0.9", 7102))
+    ]
     assert dns.queries == ["b.example.com"] * 2
 
 
@@ -479,16 +499,18 @@ def test_messages_from_a_peers_former_dns_address_are_dropped() -> None:
     dns.records["b.example.com"] = (("10.0.0.2", 7102),)
     server = MessengerHarness(config_with_host_name(), look_up=dns)
     server.reactor.run_threads()
-    server.receive(to_a(), ("10.0.0.2", 7102))
+    server.receive(envelope_to_a(), ("10.0.0.2", 7102))
 
     dns.records["b.example.com"] = (("10.0.0.9", 7102),)
     server.reactor.advance(RESOLVE_SECONDS)
     server.reactor.run_threads()
-    server.receive(to_a(), ("10.0.0.2", 7102))
-    server.messenger.send(from_a())
+    server.receive(envelope_to_a(), ("10.0.0.2", 7102))
+    server.messenger.send(envelope_from_a())
 
     assert len(server.received) == 1
-    assert server.reactor.sent_datagrams == [(encode_envelope(from_a()), ("10.0.0.9", 7102))]
+    assert server.reactor.sent_datagrams == [
+        (encode_envelope(envelope_from_a()), ("10.0.0.9", 7102))
+    ]
 
 
 def test_a_server_that_moves_after_another_was_added_is_found() -> None:
@@ -502,7 +524,7 @@ def test_a_server_that_moves_after_another_was_added_is_found() -> None:
     dns.records["b.example.com"] = (("10.0.0.9", 7102),)
     server.reactor.advance(RESOLVE_SECONDS)
     server.reactor.run_threads()
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
 
     assert [address for _, address in server.reactor.sent_datagrams] == [("10.0.0.9", 7102)]
 
@@ -517,7 +539,7 @@ def test_the_address_in_use_survives_a_reordered_lookup() -> None:
     dns.records["b.example.com"] = (second, first)
     server.reactor.advance(RESOLVE_SECONDS)
     server.reactor.run_threads()
-    server.messenger.send(from_a())
+    server.messenger.send(envelope_from_a())
 
     assert [address for _, address in server.reactor.sent_datagrams] == [first]
 
@@ -565,8 +587,8 @@ def test_a_message_that_is_sent_again_gets_its_new_envelope() -> None:
     """The encoder keeps the last message, but not one that it could not encode."""
     encoder = Encoder()
     vote = Accepted(acceptor="A", proposal_id=PROPOSAL_2B, value=None)
-    envelopes = [replace(from_a(vote), instance=link) for link in (1, 2)]
-    unsendable = from_a(Accept(proposal_id=PROPOSAL_2A, value="no link"))
+    envelopes = [replace(envelope_from_a(vote), instance=link) for link in (1, 2)]
+    unsendable = envelope_from_a(Accept(proposal_id=PROPOSAL_2A, value="no link"))
 
     for envelope in envelopes * 2:
         assert encoder.encode(envelope) == encode_envelope(envelope)

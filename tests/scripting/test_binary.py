@@ -3,7 +3,7 @@ Tests binary keys and values on their way from a client to the state and back.
 
 The state holds strings. Keys are escaped (``text_of``), and so are values before version 4 of the
 state machine, which stores them in base64. ``MULTIPAXOS PROPOSE`` submits a command with a request
-id. ``MULTIPAXOS TOGETHER`` is a batch in JSON, where ``PACKED`` indicates base64. ``set_rules``
+id. ``MULTIPAXOS TOGETHER`` is a batch in JSON, where ``PACKED`` indicates base64. ``restart_with_settings``
 changes the cluster's replicated settings.
 """
 
@@ -73,7 +73,7 @@ def test_a_binary_value_is_stored_alike_on_every_request_path(
 ) -> None:
     # Keep the cluster from upgrading its state machine automatically.
     monkeypatch.setattr(Upgrading, "_next_upgrade_command", lambda _: None)
-    cluster.set_rules(machine_version=version)
+    cluster.restart_with_settings(machine_version=version)
     call = raw_requester(cluster)
 
     for command in REQUEST_PATHS[request_path]:

@@ -40,7 +40,7 @@ def _very_slow(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(InlineScriptThreads, "slow_seconds", 1.6)
 
 
-def connector(cluster: Cluster, route: str) -> Callable[[], Client]:
+def client_factory(cluster: Cluster, route: str) -> Callable[[], Client]:
     """Return a function that connects by *route*."""
     if route == "proxy":
         proxy = ProxyHarness(cluster)
@@ -85,7 +85,7 @@ def test_blocked_requests_do_not_use_up_the_limits_of_other_clients(
     monkeypatch.setattr(admission_queue, "CHEAP_COST_MAX", -1)
     monkeypatch.setattr(admission_queue, "IN_FLIGHT_COST_MAX", 1)
     cluster = Cluster(settings=Settings(queue_max=4))
-    connect = connector(cluster, route)
+    connect = client_factory(cluster, route)
     waiting = block_behind_slow_script(connect, kind)
 
     overtaking = [send_and_advance(connect(), *write("other")) for write in WRITES.values()]
@@ -102,7 +102,7 @@ def test_costly_writes_to_a_blocked_key_are_not_all_admitted(
     """The writes would be applied in one link, which would exceed the in-flight cost limit."""
     monkeypatch.setattr("multipaxos.runtime.node.admission.estimate_cost", maximal_cost_estimate)
     cluster = Cluster()
-    waiting = block_behind_slow_script(connector(cluster, "master"), "command")
+    waiting = block_behind_slow_script(client_factory(cluster, "master"), "command")
 
     assert send_and_advance(cluster.connect(cluster.master), ("INCR", "other")).read() == [1]
     assert len(cluster.servers[cluster.master].replica.queue) == 2
@@ -123,7 +123,7 @@ def test_the_master_repeats_a_lost_notice_that_requests_are_blocked(
     cluster = Cluster(settings=Settings(queue_max=BLOCKED_CLIENT_COUNT + 1, retransmit_seconds=0.7))
     lost = []
     send = cluster.send
-    connect = connector(cluster, "follower")
+    connect = client_factory(cluster, "follower")
 
     def lossy_send(envelope: Any) -> None:
         if type(envelope.message) is Held:
@@ -148,7 +148,7 @@ def test_only_a_bounded_number_of_blocked_requests_is_exempt_from_the_queue_limi
     monkeypatch.setattr(request_queue, "HELD_MAX", 5)
     cluster = Cluster(settings=Settings(queue_max=4))
 
-    block_behind_slow_script(connector(cluster, "master"), "command")
+    block_behind_slow_script(client_factory(cluster, "master"), "command")
 
     assert len(cluster.servers[cluster.master].replica.queue) == 5 + 4
 
@@ -160,7 +160,7 @@ def test_blocked_requests_succeed_although_others_overflow_the_session_table(
 ) -> None:
     monkeypatch.setattr("multipaxos.chain.proxy_sessions.SESSIONS_MAX", 4)
     cluster = Cluster(settings=Settings(queue_max=3, sessions_max=4, retransmit_seconds=0.2))
-    connect = connector(cluster, route)
+    connect = client_factory(cluster, route)
     waiting = block_behind_slow_script(connect, "transaction")
 
     for _ in range(BLOCKED_CLIENT_COUNT):
@@ -217,7 +217,7 @@ def test_the_master_does_not_apply_a_slow_script_again(monkeypatch: pytest.Monke
 @pytest.mark.parametrize("kind", ["command", "script"])
 def test_a_write_batched_with_a_blocked_one_is_not_blocked(route: str, kind: str) -> None:
     cluster = Cluster()
-    connect = connector(cluster, route)
+    connect = client_factory(cluster, route)
     slow = send_and_advance(connect(), ("EVAL", SLOW_INCR, 1, "k"))
     blocked = connect()
     overtaking = connect()

@@ -2,7 +2,7 @@
 Tests that batching the Lua scripts of several clients is invisible to those clients.
 
 The I/O worker is a server's fast path: it takes over client connections, reads them with epoll, and
-submits their requests together. A script that contains ``SLOW_MARKER`` counts as slow.
+submits their requests together. A script that contains ``SLOW_SCRIPT_MARKER`` counts as slow.
 """
 
 import select
@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from harness.virtual.clients import request
 from harness.virtual.cluster import Cluster
-from harness.virtual.scripts import SLOW_MARKER
+from harness.virtual.scripts import SLOW_SCRIPT_MARKER
 from tests.scripting.test_lost_replies import RESULT_LOST_REPLY
 
 from multipaxos.front_end.port.io_worker import IoWorker
@@ -86,7 +86,7 @@ def test_batched_scripts_run_together_and_keep_their_databases(
         ("", "-NOSCRIPT"),
         ("error('no')", "-ERR"),
         ("return string.rep('x', 2^30)", "-REFUSED the script needs more"),
-        (f"return 'late' {SLOW_MARKER.decode()}", "late"),
+        (f"return 'late' {SLOW_SCRIPT_MARKER.decode()}", "late"),
     ],
 )
 def test_a_failing_or_slow_script_makes_no_other_run_twice(

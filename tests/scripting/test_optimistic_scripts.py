@@ -3,7 +3,7 @@ Tests how Lua scripts run while the state machine's version is below 7.
 
 Each server runs its clients' scripts on its own copy of the data. It proposes their writes as a
 transaction, on the condition that the values read (or their fingerprints) are unchanged. After a
-conflict, servers queue for their turn. ``cut_off`` holds the partitioned servers, and ``set_rules``
+conflict, servers queue for their turn. ``cut_off`` holds the partitioned servers, and ``restart_with_settings``
 changes the cluster's replicated settings.
 """
 
@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 from harness.virtual.cluster import UIDS, Cluster
-from tests.scripting.test_replication import GET_SCRIPT, INCREMENT_SCRIPT, drain_clients
+from tests.scripting.test_replication import GET_SCRIPT, INCREMENT_SCRIPT, wait_for_sorted_replies
 
 from multipaxos.machines.commands import expiry
 from multipaxos.runtime.scripting.optimistic_scripts import QUEUE_HEAD_SECONDS_MAX
@@ -31,7 +31,7 @@ def test_servers_take_turns_at_a_hot_key(version: int) -> None:
     cluster.run(2 * QUEUE_HEAD_SECONDS_MAX)
     cluster.cut_off = set()
 
-    counts = drain_clients(cluster, clients)
+    counts = wait_for_sorted_replies(cluster, clients)
 
     assert cluster.servers["A"].replica.machine.version == version
     assert counts == list(range(1, len(counts) + 1))
@@ -51,7 +51,7 @@ def test_no_increment_is_lost_or_repeated_across_failovers() -> None:
         cluster.run(rng.choice((0.003, 0.1, 1.5)))
     cluster.cut_off = set()
 
-    assert drain_clients(cluster, clients) == list(range(1, 37))
+    assert wait_for_sorted_replies(cluster, clients) == list(range(1, 37))
 
 
 @pytest.mark.no_coverage
@@ -83,7 +83,7 @@ def test_writing_back_a_time_to_live_does_not_prolong_a_key() -> None:
 
 def test_scripts_of_one_batch_fail_independently() -> None:
     cluster = Cluster(version=6)
-    cluster.set_rules(quota_mib=1)
+    cluster.restart_with_settings(quota_mib=1)
     scripts = (
         "redis.call('set', 'new', ('x'):rep(2e6))",
         "return ('x'):rep(2^30)",

@@ -2,7 +2,7 @@
 Tests that Lua scripts are atomic and linearizable, and that their writes reach all servers.
 
 The server that proposes a link runs its scripts (in the replica's ``evaluator``), and replicates
-only their effects. ``cut_off`` holds the partitioned servers, and ``set_rules`` changes the
+only their effects. ``cut_off`` holds the partitioned servers, and ``restart_with_settings`` changes the
 cluster's replicated settings. The comment ``-- slow`` makes a script slow in virtual time.
 """
 
@@ -34,7 +34,7 @@ INCREMENT_SCRIPT = (
 GET_SCRIPT = "return redis.call('get', KEYS[1])"
 
 
-def drain_clients(cluster: Cluster, clients: list[Client]) -> list[int]:
+def wait_for_sorted_replies(cluster: Cluster, clients: list[Client]) -> list[int]:
     """Let *clients* finish their last requests; return all their replies in ascending order."""
     for client in clients:
         client.repeated_command = None
@@ -99,7 +99,7 @@ def test_a_lock_that_expires_while_its_script_runs_is_not_extended(cluster: Clus
 
 
 def test_at_the_quota_one_script_is_refused_and_another_deletes(cluster: Cluster) -> None:
-    cluster.set_rules(quota_mib=1)
+    cluster.restart_with_settings(quota_mib=1)
     grower = cluster.connect()
     trimmer = cluster.connect()
     trimmer.ask("SET", "old", 1)
@@ -234,7 +234,7 @@ def test_scripts_and_plain_writes_on_a_hot_key_lose_nothing(has_master: bool) ->
         scripting.repeat("EVAL", INCREMENT_SCRIPT, 1, "hot")
     cluster.run_until(lambda: all(len(client.read()) >= 10 for client in clients))
 
-    counts = drain_clients(cluster, clients)
+    counts = wait_for_sorted_replies(cluster, clients)
 
     assert counts == list(range(1, len(counts) + 1))
     reply_counts = [len(client.read()) for client in clients]
@@ -258,7 +258,7 @@ def test_a_script_completes_although_its_server_never_wins_a_link(
     cluster.run_until(lambda: bool(client.read()[1:]), seconds_max=0.5)
 
     counts = client.read()[1:]
-    competitor_counts = drain_clients(cluster, [competitor])
+    competitor_counts = wait_for_sorted_replies(cluster, [competitor])
     if script == INCREMENT_SCRIPT:
         counts += competitor_counts
     counts.sort()
@@ -310,7 +310,7 @@ def test_a_script_runs_once_and_its_writes_once_at_each_server(
         cluster.run(hop_seconds / 3)
     cluster.run(0.5)
 
-    assert drain_clients(cluster, clients) == list(range(1, 13))
+    assert wait_for_sorted_replies(cluster, clients) == list(range(1, 13))
     assert commands == {"GET": 12, "INCRBY": 3 * 12}
     master: Any = cluster.servers[cluster.master].replica
     # The master pipelines links only if the network is slow.
@@ -342,7 +342,7 @@ def test_a_retry_under_the_same_id_gets_the_first_reply(cluster: Cluster) -> Non
 
 def test_a_link_contains_no_script_whose_session_could_be_evicted(cluster: Cluster) -> None:
     """A request without a session is not applied, so no script may see its writes."""
-    cluster.set_rules(sessions_max=3)
+    cluster.restart_with_settings(sessions_max=3)
     clients = [cluster.connect(uid) for uid in UIDS * 3]
     for client in clients:
         client.send(["EVAL", INCREMENT_SCRIPT, 1, "k"])

@@ -13,7 +13,7 @@ import pytest
 from harness.virtual.cluster import Cluster
 from harness.virtual.scripts import InlineScriptThreads
 from immutables import Map
-from tests.scripting.test_blocked_requests import ROUTES, SLOW_INCR, connector
+from tests.scripting.test_blocked_requests import ROUTES, SLOW_INCR, client_factory
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.arguments import decode_command
@@ -130,7 +130,7 @@ def test_waiting_behind_a_slow_transaction_does_not_shift_an_absolute_expiry(
 ) -> None:
     cluster = Cluster()
     expiry_ms = 1_900_000_000_000
-    connect = connector(cluster, route)
+    connect = client_factory(cluster, route)
     wall_clock_ms = lambda: int(expiry_ms - 100_000 + 1000 * cluster.reactor.seconds())  # noqa: E731
     monkeypatch.setattr("time.time_ns", lambda: wall_clock_ms() * 10**6)
     monkeypatch.setattr(

@@ -15,7 +15,7 @@ import pytest
 from harness.virtual.clients import Client
 from harness.virtual.cluster import UIDS, Cluster
 from harness.virtual.scripts import InlineScriptThreads
-from tests.scripting.test_replication import INCREMENT_SCRIPT, drain_clients
+from tests.scripting.test_replication import INCREMENT_SCRIPT, wait_for_sorted_replies
 
 from multipaxos.chain.links import updates_in
 from multipaxos.machines import script_keyspace
@@ -248,7 +248,7 @@ def test_slow_scripts_run_in_sequence_and_survive_a_failover(cluster: Cluster) -
 
     cluster.cut_off = {cluster.master}
 
-    assert drain_clients(cluster, clients) == [1, 2, 3]
+    assert wait_for_sorted_replies(cluster, clients) == [1, 2, 3]
 
 
 # ----------------------------------------------------------------------------------------- backlogs
@@ -349,7 +349,7 @@ def test_a_slow_script_completes_after_the_master_strategy_was_disabled() -> Non
     cluster = Cluster()
     follower = cluster.followers[0]
     cluster.has_master = False
-    cluster.set_rules()  # Restarts all servers.
+    cluster.restart_with_settings()  # Restarts all servers.
     client = cluster.connect(follower)
 
     assert client.eval(SLOW_INCREMENT, "n") == 1

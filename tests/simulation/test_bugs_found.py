@@ -2,7 +2,7 @@
 Tests that randomized simulations find each deliberate bug, and report nothing without the bug.
 
 A bug must violate an invariant that it declares (``breaks``), or ``STEPS_ALLOWED``, the check
-against the formal specification. ``FIRST_SEEDS`` has the seed at which the search for a bug begins.
+against the formal specification. ``FIRST_SEED_BY_BUG`` has the seed at which the search for a bug begins.
 A plan's ``state`` names the state machine. Strings such as "own-value" are the names of bugs, which
 ``BUGS`` describes.
 """
@@ -12,7 +12,7 @@ from dataclasses import replace
 import pytest
 
 from multipaxos.instruments.bugs import BUGS, Bug
-from multipaxos.instruments.bugs.seeds import FIRST_SEEDS
+from multipaxos.instruments.bugs.seeds import FIRST_SEED_BY_BUG
 from multipaxos.instruments.invariants.names import STEPS_ALLOWED
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -103,7 +103,7 @@ def test_random_runs_find_a_bug_with_any_state_machine(name: str, state: str) ->
 @pytest.mark.parametrize("bug", FINDABLE_BUGS)
 def test_random_runs_find_each_bug_within_a_few_seeds(bug: Bug) -> None:
     plan = plan_for_bug(bug)
-    first_seed = FIRST_SEEDS.get(bug.name, 0)
+    first_seed = FIRST_SEED_BY_BUG.get(bug.name, 0)
     for seed in range(first_seed, first_seed + SEEDS_MAX):
         violated = find_violation(replace(plan, seed=seed))
         if violated is not None:

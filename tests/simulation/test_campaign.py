@@ -19,7 +19,7 @@ import pytest
 from tests.simulation.campaigns import all_runs
 
 from composable_paxos import PeerID, ProposalID
-from multipaxos.instruments.invariants.step_coverage import PREREQUISITES
+from multipaxos.instruments.invariants.step_coverage import SPEC_STEP_PREREQUISITES
 from multipaxos.instruments.simulation.campaigns.campaign import (
     COMBINATIONS,
     COVERAGE_CHECK_RUNS_MIN,
@@ -254,7 +254,7 @@ def test_each_step_of_the_specification_is_taken_in_a_tenth_of_the_runs() -> Non
 
     taken = total.taken_spec_steps
     possible = total.possible_spec_steps
-    assert [step for step in PREREQUISITES if taken[step] <= possible[step] / 10] == []
+    assert [step for step in SPEC_STEP_PREREQUISITES if taken[step] <= possible[step] / 10] == []
     assert taken["lose_disk"] < taken["restart"] < taken["accept"]
     assert 0 < total.incomplete_spec_checks <= taken["lose_disk"]
 

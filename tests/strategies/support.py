@@ -14,8 +14,8 @@ from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines.state_machine import Result
 from multipaxos.trace import TraceEvent
 
-WITHOUT_MASTER = strategy_names(master=False)
-WITH_MASTER = strategy_names(master=True)
+STRATEGIES_WITHOUT_MASTER = strategy_names(master=False)
+STRATEGIES_WITH_MASTER = strategy_names(master=True)
 
 
 def trace_events(
@@ -45,7 +45,7 @@ def message_counts(
     )
 
 
-def link_of_call(call: ClientCall) -> int:
+def chosen_link_number(call: ClientCall) -> int:
     """Return the number of the link that contains the request of *call*."""
     assert isinstance(call.outcome, Chosen), f"{call} was not chosen"
     return call.outcome.link
@@ -69,7 +69,7 @@ def master_of(cluster: SimulatedCluster) -> PeerID:
 
 
 def cluster_with_master(
-    seed: int = 0, servers: str = "ABC", strategies: tuple[str, ...] = WITH_MASTER
+    seed: int = 0, servers: str = "ABC", strategies: tuple[str, ...] = STRATEGIES_WITH_MASTER
 ) -> tuple[SimulatedCluster, PeerID]:
     """Start a cluster, and run it until it has a master."""
     cluster = SimulatedCluster(tuple(servers), seed=seed, strategies=strategies, founded=True)

@@ -8,8 +8,19 @@ outbox with the resulting effects. ``paxos.wish`` is the value that a server wan
 """
 
 import pytest
-from tests.chain.support import ManualReplica, link_of, read, request, write
-from tests.strategies.support import cluster_with_master, link_of_call, message_counts, other_uids
+from tests.chain.support import (
+    ManualReplica,
+    link_with_updates,
+    make_request_id,
+    read_update,
+    write_update,
+)
+from tests.strategies.support import (
+    chosen_link_number,
+    cluster_with_master,
+    message_counts,
+    other_uids,
+)
 
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import NewMaster, Updates
@@ -32,7 +43,7 @@ def server_with_queued_writes(*values: str) -> ManualReplica:
 
 def next_batch(server: ManualReplica) -> Updates:
     """Decide the link in flight, and return the value proposed for the next link."""
-    server.decide(link_of(write("first", client="first")))
+    server.decide(link_with_updates(write_update("first", client="first")))
     proposed = server.replica.paxos.wish
     assert isinstance(proposed, Updates)
     return proposed
@@ -43,7 +54,9 @@ def test_all_queued_updates_go_into_the_next_link() -> None:
 
     batch = next_batch(server)
 
-    assert batch == link_of(*(write(v, client=f"client-{n}") for n, v in enumerate("abc")))
+    assert batch == link_with_updates(
+        *(write_update(v, client=f"client-{n}") for n, v in enumerate("abc"))
+    )
 
 
 def test_a_lone_update_is_proposed_at_once() -> None:
@@ -52,14 +65,14 @@ def test_a_lone_update_is_proposed_at_once() -> None:
 
     server.write("x")
 
-    assert server.replica.paxos.wish == link_of(write("x"))
+    assert server.replica.paxos.wish == link_with_updates(write_update("x"))
 
 
 def test_a_link_in_flight_takes_no_more_updates() -> None:
     """The value may already be accepted, and a proposal number must have only one value."""
     server = server_with_queued_writes("a")
 
-    assert server.replica.paxos.wish == link_of(write("first", client="first"))
+    assert server.replica.paxos.wish == link_with_updates(write_update("first", client="first"))
 
 
 def test_updates_that_arrive_together_share_a_link() -> None:
@@ -67,12 +80,12 @@ def test_updates_that_arrive_together_share_a_link() -> None:
     server.start()
 
     server.replica.propose_updates(
-        (request(1, client), ("SET", client), None) for client in ("ann", "bob")
+        (make_request_id(1, client), ("SET", client), None) for client in ("ann", "bob")
     )
     server.replica.take_outbox()
 
-    assert server.replica.paxos.wish == link_of(
-        write("ann", client="ann"), write("bob", client="bob")
+    assert server.replica.paxos.wish == link_with_updates(
+        write_update("ann", client="ann"), write_update("bob", client="bob")
     )
 
 
@@ -80,13 +93,13 @@ def test_reads_that_go_through_the_chain_are_batched_too() -> None:
     server = server_with_queued_writes("a")
     server.read(client="reader")
 
-    assert next_batch(server).updates[-1] == read()
+    assert next_batch(server).updates[-1] == read_update()
 
 
 def test_a_batch_of_small_updates_is_limited_in_size() -> None:
     server = server_with_queued_writes()
     for number in range(DATAGRAM_CHARACTERS // 50):
-        update = write("x", client=f"client-{number}")
+        update = write_update("x", client=f"client-{number}")
         server.replica.queue[update.request_id] = update
 
     batch = next_batch(server)
@@ -123,7 +136,7 @@ def sizes_of_links(*seconds: float) -> list[int]:
 
 def test_links_grow_under_load_up_to_a_limit() -> None:
     """With a fixed size, throughput would be one datagram per round trip."""
-    batch_size_max = LINK_CHARACTERS_MAX // write("x" * 4096).characters
+    batch_size_max = LINK_CHARACTERS_MAX // write_update("x" * 4096).characters
 
     assert sizes_of_links(0.04, 0.04, 0.04, 0.04) == [11, 44, 176, batch_size_max, batch_size_max]
 
@@ -149,10 +162,10 @@ def test_a_bid_for_mastership_is_not_mixed_with_updates() -> None:
     server.write("a")
     server.timeout(Timer.ELECTION)
 
-    server.decide(link_of(write("first", client="first")))
+    server.decide(link_with_updates(write_update("first", client="first")))
 
     assert isinstance(server.replica.paxos.wish, NewMaster)
-    assert list(server.replica.queue) == [request()]
+    assert list(server.replica.queue) == [make_request_id()]
 
 
 @pytest.mark.no_coverage
@@ -166,5 +179,5 @@ def test_a_hundred_clients_of_a_master_need_few_links() -> None:
     cluster.run_for(0.3)
 
     assert all(call.answered for call in calls)
-    assert len({link_of_call(call) for call in calls}) < 10
+    assert len({chosen_link_number(call) for call in calls}) < 10
     assert message_counts(cluster, server=master, since=since)["Accept"] < 40

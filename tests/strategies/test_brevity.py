@@ -14,16 +14,21 @@ from tests.chain.support import (
     CHAIN_ID,
     FIRST_PROPOSAL_OF_B,
     INITIAL_MEMBERS,
-    LEGACY_LINK_0,
+    LINK_0_WITHOUT_SETTINGS,
     ManualReplica,
-    link_of,
-    request,
-    sent,
+    link_with_updates,
+    make_request_id,
+    sent_messages,
     stored_state,
-    timers,
-    write,
+    timer_changes,
+    write_update,
 )
-from tests.strategies.support import cluster_with_master, link_of_call, message_counts, other_uids
+from tests.strategies.support import (
+    chosen_link_number,
+    cluster_with_master,
+    message_counts,
+    other_uids,
+)
 
 from composable_paxos import LOWEST, Accept, Accepted, AcceptorState, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Answer, Outbox, Timer
@@ -34,7 +39,10 @@ from multipaxos.composition import compose
 # The mixin "sync" catches up lagging servers, and "resolution" drives the Paxos rounds.
 WITH_BREVITY = compose(("sync", "resolution", "brevity"))
 A2, A3, B3 = ProposalID(2, "A"), ProposalID(3, "A"), ProposalID(3, "B")
-X, Y = link_of(write("x", client="x")), link_of(write("y", client="y"))
+X, Y = (
+    link_with_updates(write_update("x", client="x")),
+    link_with_updates(write_update("y", client="y")),
+)
 
 
 def started_server(**arguments: object) -> ManualReplica:
@@ -77,7 +85,7 @@ def test_an_acceptance_goes_to_its_proposer_alone_and_without_the_value() -> Non
     """See Paxos Made Simple, 2.3."""
     outbox = started_server().receive(Accept(proposal_id=FIRST_PROPOSAL_OF_B, value=X))
 
-    assert sent(outbox) == [
+    assert sent_messages(outbox) == [
         ("B", Accepted(acceptor="A", proposal_id=FIRST_PROPOSAL_OF_B, value=None)),
     ]
 
@@ -89,7 +97,7 @@ def test_the_proposer_counts_its_own_acceptance_and_tells_nobody() -> None:
 
     outbox = server.receive(promise)
 
-    assert {type(message) for _, message in sent(outbox)} == {Accept}
+    assert {type(message) for _, message in sent_messages(outbox)} == {Accept}
     server.receive(Accepted(acceptor="B", proposal_id=A2, value=None))
     assert server.replica.instance == 2
     assert server.replica.snapshot.value == "x"
@@ -109,9 +117,9 @@ def test_an_acceptor_learns_the_link_from_the_chosen_proposal_id(message: Sync |
     assert server.replica.instance == 2
     assert server.replica.snapshot.value == "x"
     assert outbox.answers == (
-        Answer(request_id=request(1, "x"), outcome=Chosen(link=1, result=True)),
+        Answer(request_id=make_request_id(1, "x"), outcome=Chosen(link=1, result=True)),
     )
-    assert (sent(outbox, Promise) != []) == isinstance(message, Prepare)
+    assert (sent_messages(outbox, Promise) != []) == isinstance(message, Prepare)
 
 
 def test_one_message_decides_a_link_and_asks_for_the_next() -> None:
@@ -120,7 +128,7 @@ def test_one_message_decides_a_link_and_asks_for_the_next() -> None:
 
     outbox = receive_with_decided_by(server, FIRST_PROPOSAL_OF_B, Accept(proposal_id=B3, value=Y))
 
-    assert sent(outbox) == [("B", Accepted(acceptor="A", proposal_id=B3, value=None))]
+    assert sent_messages(outbox) == [("B", Accepted(acceptor="A", proposal_id=B3, value=None))]
     assert outbox.save is not None
     assert (outbox.save.state.instance, outbox.save.state.acceptor.accepted_value) == (2, Y)
 
@@ -133,7 +141,7 @@ def test_an_acceptor_of_another_proposal_asks_for_the_link(decided_by: ProposalI
     outbox = receive_with_decided_by(server, decided_by, SYNC)
 
     assert server.replica.instance == 1
-    assert sent(outbox) == [("B", SYNC)]
+    assert sent_messages(outbox) == [("B", SYNC)]
 
 
 def test_a_server_without_an_acceptance_asks_for_the_link() -> None:
@@ -142,7 +150,7 @@ def test_a_server_without_an_acceptance_asks_for_the_link() -> None:
     outbox = receive_with_decided_by(server, FIRST_PROPOSAL_OF_B, SYNC)
 
     assert server.replica.instance == 1
-    assert sent(outbox) == [("B", SYNC)]
+    assert sent_messages(outbox) == [("B", SYNC)]
 
 
 @pytest.mark.parametrize("instance", [1, 3])
@@ -176,7 +184,7 @@ def test_decided_by_from_another_chain_decides_nothing() -> None:
         in_second_chain, FIRST_PROPOSAL_OF_B, SYNC, instance=1, chain_id="chain-2"
     )
 
-    assert LEGACY_LINK_0.chain_id == CHAIN_ID
+    assert LINK_0_WITHOUT_SETTINGS.chain_id == CHAIN_ID
     assert (in_first_chain.replica.instance, in_first_chain.replica.founding) == (0, None)
     assert (in_second_chain.replica.instance, in_second_chain.replica.founding) == (1, founding)
 
@@ -207,7 +215,7 @@ def test_the_decision_is_announced_after_a_short_delay() -> None:
 
     announcement = server.timeout(Timer.TELL)
 
-    assert timers(outbox)[Timer.TELL] == 0.001
+    assert timer_changes(outbox)[Timer.TELL] == 0.001
     assert sent_syncs(outbox) == []
     assert sent_syncs(announcement) == [("B", A2), ("C", A2)]
     assert server.timeout(Timer.TELL) == Outbox()
@@ -222,7 +230,7 @@ def test_a_proposer_recognizes_its_proposal_id_after_decoding() -> None:
 
     outbox = server.receive(Accepted(acceptor="B", proposal_id=decoded, value=None))
 
-    assert timers(outbox)[Timer.TELL] == 0.001
+    assert timer_changes(outbox)[Timer.TELL] == 0.001
 
 
 def test_the_next_accept_announces_the_decision() -> None:
@@ -235,31 +243,31 @@ def test_the_next_accept_announces_the_decision() -> None:
     )
 
     assert {e.decided_by for e in outbox.send} == {A2}
-    assert timers(outbox)[Timer.TELL] is None
+    assert timer_changes(outbox)[Timer.TELL] is None
     assert server.timeout(Timer.TELL) == Outbox()
 
 
 def test_the_decision_is_announced_at_once_to_the_server_whose_client_waits() -> None:
     server = started_server()
-    server.receive(Forward(updates=(write("x"),)))
+    server.receive(Forward(updates=(write_update("x"),)))
     server.receive(Promise(acceptor="B", proposal_id=A2, accepted_id=LOWEST, accepted_value=None))
 
     outbox = server.receive(Accepted(acceptor="B", proposal_id=A2, value=None))
 
     assert sent_syncs(outbox) == [("B", A2)]
-    assert timers(outbox)[Timer.TELL] == server.replica.settings.tell_seconds
+    assert timer_changes(outbox)[Timer.TELL] == server.replica.settings.tell_seconds
     assert sent_syncs(server.timeout(Timer.TELL)) == [("C", A2)]
 
 
 def test_no_timer_runs_if_clients_wait_at_all_other_servers() -> None:
     server = started_server(servers=("A", "B"))
-    server.receive(Forward(updates=(write("x"),)))
+    server.receive(Forward(updates=(write_update("x"),)))
     server.receive(Promise(acceptor="B", proposal_id=A2, accepted_id=LOWEST, accepted_value=None))
 
     outbox = server.receive(Accepted(acceptor="B", proposal_id=A2, value=None))
 
     assert sent_syncs(outbox) == [("B", A2)]
-    assert Timer.TELL not in timers(outbox)
+    assert Timer.TELL not in timer_changes(outbox)
 
 
 def test_only_the_proposer_announces_a_decision() -> None:
@@ -269,7 +277,7 @@ def test_only_the_proposer_announces_a_decision() -> None:
     outbox = receive_with_decided_by(server, FIRST_PROPOSAL_OF_B, SYNC)
 
     assert sent_syncs(outbox) == []
-    assert Timer.TELL not in timers(outbox)
+    assert Timer.TELL not in timer_changes(outbox)
 
 
 def test_a_link_learned_by_catch_up_sends_no_decided_by() -> None:
@@ -302,7 +310,7 @@ def test_a_link_takes_a_message_to_each_server_and_one_back(servers: str) -> Non
         calls.append(cluster.submit(master, ("SET", str(number))))
         assert cluster.run_until(lambda: calls[-1].answered, limit_seconds=1.0)
 
-    links = len({link_of_call(call) for call in calls})
+    links = len({chosen_link_number(call) for call in calls})
     counts = message_counts(cluster, since=since)
     peers = len(servers) - 1
     assert links == 10

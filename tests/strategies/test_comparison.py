@@ -11,16 +11,16 @@ from dataclasses import replace
 import pytest
 from tests.chain.support import (
     CLUSTER_CONFIG,
-    MASTER_B,
+    LINK_ELECTING_B,
     ManualReplica,
     events,
-    link_of,
-    sent,
+    link_with_updates,
+    sent_messages,
     stored_state,
-    timers,
-    write,
+    timer_changes,
+    write_update,
 )
-from tests.strategies.support import WITHOUT_MASTER, trace_events
+from tests.strategies.support import STRATEGIES_WITHOUT_MASTER, trace_events
 
 from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.events import EventKind
@@ -38,7 +38,7 @@ def started_server() -> ManualReplica:
     """Return a server that has applied link 1."""
     server = ManualReplica(COMPARING, state=stored_state(snapshot=SNAPSHOT_WITH_MEMBERS))
     server.start()
-    server.decide(link_of(write("x")))
+    server.decide(link_with_updates(write_update("x")))
     return server
 
 
@@ -59,22 +59,27 @@ def test_a_server_sends_its_digest_periodically() -> None:
     second = server.timeout(Timer.COMPARE)
 
     message = Sync(votes_from=0, digest=link_and_digest(server))
-    assert sent(first) == [("B", message), ("C", message)]
-    assert sent(second) == []
-    assert timers(first) == timers(second) == {Timer.COMPARE: server.settings.compare_seconds}
+    assert sent_messages(first) == [("B", message), ("C", message)]
+    assert sent_messages(second) == []
+    assert (
+        timer_changes(first)
+        == timer_changes(second)
+        == {Timer.COMPARE: server.settings.compare_seconds}
+    )
 
 
 def test_under_a_master_digests_are_sent_when_idle_too() -> None:
     """Lease renewals add no links, and a restart may have replayed the log to a different state."""
     server = ManualReplica(
-        COMPARING, state=stored_state(snapshot=replace(SNAPSHOT_WITH_MEMBERS, master=MASTER_B))
+        COMPARING,
+        state=stored_state(snapshot=replace(SNAPSHOT_WITH_MEMBERS, master=LINK_ELECTING_B)),
     )
     server.start()
 
     outboxes = server.timeout(Timer.COMPARE), server.timeout(Timer.COMPARE)
 
     message = Sync(votes_from=0, digest=link_and_digest(server))
-    assert [sent(outbox) for outbox in outboxes] == [[("B", message), ("C", message)]] * 2
+    assert [sent_messages(outbox) for outbox in outboxes] == [[("B", message), ("C", message)]] * 2
 
 
 def test_equal_digests_cause_nothing() -> None:
@@ -95,10 +100,10 @@ def test_a_server_that_differs_from_one_peer_broadcasts_its_digest() -> None:
 
     (event,) = events(outbox, EventKind.DIFFERS)
     assert event.text == "the state after link 1 differs from that of B"
-    assert [receiver for receiver, _ in sent(outbox)] == ["B", "C"]
+    assert [receiver for receiver, _ in sent_messages(outbox)] == ["B", "C"]
     assert outbox.halt is None
     assert differing_peers(server.replica) == ("B",)
-    assert sent(receive_digest(server, "B", instance, 7)) == []
+    assert sent_messages(receive_digest(server, "B", instance, 7)) == []
 
 
 @pytest.mark.parametrize("digest_of_c, halts", [(7, True), (8, False)], ids=["alike", "apart"])
@@ -119,7 +124,7 @@ def test_a_catch_up_resets_the_digests() -> None:
     server = ManualReplica(
         compose(("comparison", "sync")), state=stored_state(snapshot=SNAPSHOT_WITH_MEMBERS)
     )
-    server.decide(link_of(write("x")))
+    server.decide(link_with_updates(write_update("x")))
     server.catch_up(9, replace(SNAPSHOT_WITH_MEMBERS, digest=5))
 
     assert receive_digest(server, "B", 2, 7) == Outbox()
@@ -130,14 +135,14 @@ def test_a_chain_without_members_has_no_digests() -> None:
     """Such a chain may have servers of an older release, which reject unknown fields."""
     server = ManualReplica(COMPARING)
     server.start()
-    server.decide(link_of(write("x")))
+    server.decide(link_with_updates(write_update("x")))
 
-    assert sent(server.timeout(Timer.COMPARE)) == []
+    assert sent_messages(server.timeout(Timer.COMPARE)) == []
 
 
 def test_a_server_whose_memory_is_faulty_stops_within_seconds() -> None:
     # A tolerant cluster records invariant violations instead of raising them.
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True, tolerant=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True, tolerant=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
     cluster.run_for(1.0)

@@ -11,8 +11,14 @@ all optimizations of textbook Paxos. The "sync" strategy lets lagging servers ca
 """
 
 import pytest
-from tests.chain.support import FIRST_PROPOSAL_OF_B, ManualReplica, link_of, sent, write
-from tests.strategies.support import link_of_call, message_counts
+from tests.chain.support import (
+    FIRST_PROPOSAL_OF_B,
+    ManualReplica,
+    link_with_updates,
+    sent_messages,
+    write_update,
+)
+from tests.strategies.support import chosen_link_number, message_counts
 
 from composable_paxos import Accept, Accepted, ProposalID
 from multipaxos.chain.messages import Envelope
@@ -25,7 +31,7 @@ from multipaxos.speed.hooks import SpeedHooks
 OPTIMIZED_REPLICA = compose(strategy_names(master=True))
 TEXTBOOK_REPLICA = compose(strategy_names(master=False, without=(SHORTCUTS,)))
 TEXTBOOK_MASTER = compose(strategy_names(master=True, without=(SHORTCUTS,)))
-X = link_of(write("x"))
+X = link_with_updates(write_update("x"))
 B2 = ProposalID(2, "B")
 
 
@@ -56,8 +62,8 @@ def test_a_newly_detected_textbook_peer_gets_the_acceptance_that_it_missed() -> 
 
     first, second = (server.receive(full_acceptance, sender="C") for _ in range(2))
 
-    assert sent(first) == [("C", Accepted(acceptor="A", proposal_id=B2, value=X))]
-    assert sent(second) == []
+    assert sent_messages(first) == [("C", Accepted(acceptor="A", proposal_id=B2, value=X))]
+    assert sent_messages(second) == []
 
 
 @pytest.mark.parametrize(
@@ -79,9 +85,9 @@ def test_a_textbook_peer_gets_full_acceptances(
 
     outbox = server.receive(Accept(proposal_id=B2, value=X))
 
-    assert [uid for uid, _ in sent(outbox)] == receivers
+    assert [uid for uid, _ in sent_messages(outbox)] == receivers
     if "C" in receivers:
-        assert ("C", Accepted(acceptor="A", proposal_id=B2, value=X)) in sent(outbox)
+        assert ("C", Accepted(acceptor="A", proposal_id=B2, value=X)) in sent_messages(outbox)
 
 
 @pytest.mark.slow
@@ -105,7 +111,7 @@ def test_textbook_and_optimized_servers_work_together(textbook_uids: str) -> Non
         calls.append(cluster.submit("ABC"[number % 3], ("SET", str(number))))
         assert cluster.run_until(lambda: calls[-1].answered, limit_seconds=0.1), number
 
-    assert len({link_of_call(call) for call in calls}) == 60
+    assert len({chosen_link_number(call) for call in calls}) == 60
     assert message_counts(cluster, since=since)["Prepare"] <= 6
     assert message_counts(cluster, since=since)["CatchUp"] <= 6
 
@@ -134,7 +140,7 @@ def test_optimized_servers_count_a_textbook_proposers_votes_themselves() -> None
         calls.append(cluster.submit("A", ("SET", str(number))))
         cluster.run_for(0.1)
 
-    assert [link_of_call(call) for call in calls] == [*range(2, 12)]
+    assert [chosen_link_number(call) for call in calls] == [*range(2, 12)]
     assert message_counts(cluster, since=since)["CatchUp"] <= 6
 
 

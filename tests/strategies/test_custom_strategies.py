@@ -12,7 +12,7 @@ import copy
 import pickle
 
 import pytest
-from tests.chain.support import FIRST_PROPOSAL_OF_B, ManualReplica, sent, timers
+from tests.chain.support import FIRST_PROPOSAL_OF_B, ManualReplica, sent_messages, timer_changes
 from tests.strategies.own import LATER, Unhurried
 
 from composable_paxos import Accept, Prepare, Promise, ProposalID
@@ -28,9 +28,9 @@ def test_a_strategy_may_have_its_own_timers() -> None:
     server.start()
 
     outbox = server.write("x")
-    assert (timers(outbox), sent(outbox)) == ({LATER: 0.5}, [])
+    assert (timer_changes(outbox), sent_messages(outbox)) == ({LATER: 0.5}, [])
 
-    assert sent(server.timeout(LATER), Prepare)
+    assert sent_messages(server.timeout(LATER), Prepare)
 
 
 def test_a_custom_timer_can_be_cancelled() -> None:
@@ -38,7 +38,7 @@ def test_a_custom_timer_can_be_cancelled() -> None:
 
     server.replica.cancel_timer(LATER)
 
-    assert timers(server.replica.take_outbox()) == {LATER: None}
+    assert timer_changes(server.replica.take_outbox()) == {LATER: None}
 
 
 def test_a_timer_is_known_by_its_name() -> None:
@@ -54,7 +54,7 @@ def test_take_later_delivers_a_message_in_the_same_event() -> None:
 
     replica.take_later(Prepare(proposal_id=FIRST_PROPOSAL_OF_B))
 
-    (reply,) = sent(replica.take_outbox(), Promise)
+    (reply,) = sent_messages(replica.take_outbox(), Promise)
     assert reply[0] == "B"
 
 
@@ -66,7 +66,7 @@ def test_a_server_that_may_not_propose_refuses_to_start_a_round() -> None:
     with pytest.raises(StrategyError, match=r"start_round\(\) was called while may_propose"):
         server.replica.start_round()
 
-    assert sent(server.replica.take_outbox()) == []
+    assert sent_messages(server.replica.take_outbox()) == []
 
 
 def test_a_server_refuses_to_send_an_accept_under_another_servers_proposal_id() -> None:

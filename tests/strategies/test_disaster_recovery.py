@@ -14,7 +14,7 @@ optimizations among the strategies, the mixins from which ``compose`` builds a r
 from dataclasses import replace
 
 import pytest
-from tests.chain.support import LEGACY_LINK_0, ManualReplica, stored_state
+from tests.chain.support import LINK_0_WITHOUT_SETTINGS, ManualReplica, stored_state
 
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen, Outcome
@@ -140,7 +140,7 @@ def test_members_wrongly_declared_lost_halt_when_the_network_heals() -> None:
 @pytest.mark.parametrize("peer_chain_id", ["earlier", "copy-0123456789.a"])
 def test_a_chain_is_not_superseded_by_its_predecessor_or_by_a_copy(peer_chain_id: str) -> None:
     """A quorum may have been restarted from old disks, or from a backup to rehearse a restore."""
-    founding = replace(LEGACY_LINK_0, succeeds="earlier")
+    founding = replace(LINK_0_WITHOUT_SETTINGS, succeeds="earlier")
     server = ManualReplica(
         compose(strategy_names(master=False)), state=stored_state(founding=founding, instance=9)
     )
@@ -150,7 +150,7 @@ def test_a_chain_is_not_superseded_by_its_predecessor_or_by_a_copy(peer_chain_id
         newborn=False,  # The sender already has a chain.
         may_have_voted_on=3,
         founders=(),
-        founding=replace(LEGACY_LINK_0, chain_id=peer_chain_id),
+        founding=replace(LINK_0_WITHOUT_SETTINGS, chain_id=peer_chain_id),
     )
     server.receive(OtherChain(), chain_id=peer_chain_id)
     for uid in "BC":

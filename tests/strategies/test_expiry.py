@@ -19,13 +19,19 @@ from typing import Any
 import pytest
 from tests.chain.support import (
     CLUSTER_CONFIG,
-    LEGACY_LINK_0,
-    MASTER_B,
+    LINK_0_WITHOUT_SETTINGS,
+    LINK_ELECTING_B,
     ManualReplica,
-    request,
+    make_request_id,
     stored_state,
 )
-from tests.strategies.support import WITH_MASTER, WITHOUT_MASTER, master_of, other_uids, result_of
+from tests.strategies.support import (
+    STRATEGIES_WITH_MASTER,
+    STRATEGIES_WITHOUT_MASTER,
+    master_of,
+    other_uids,
+    result_of,
+)
 
 from multipaxos.chain import expiry_index
 from multipaxos.chain.links import Snapshot, Updates
@@ -43,7 +49,7 @@ def running_cluster(*, master: bool = False, seed: int = 1) -> SimulatedCluster:
     """Return a running key-value cluster of three servers."""
     cluster = SimulatedCluster(
         seed=seed,
-        strategies=WITH_MASTER if master else WITHOUT_MASTER,
+        strategies=STRATEGIES_WITH_MASTER if master else STRATEGIES_WITHOUT_MASTER,
         founded=True,
         machine=find_machine("dictionary"),
     )
@@ -369,7 +375,7 @@ def test_a_catch_up_that_removes_the_master_adds_no_time() -> None:
     config = replace(
         CLUSTER_CONFIG, rules=replace(CLUSTER_CONFIG.rules, machine_version=machine.version)
     )
-    before = Snapshot(value=machine.initial(), charter=config, master=MASTER_B)
+    before = Snapshot(value=machine.initial(), charter=config, master=LINK_ELECTING_B)
     server = ManualReplica(
         # The other two strategies track the master's lease and drive the Paxos rounds.
         compose(("expiry", "lease", "resolution")),
@@ -377,12 +383,14 @@ def test_a_catch_up_that_removes_the_master_adds_no_time() -> None:
         state=stored_state(snapshot=before),
     )
     server.start()
-    server.submit(request(), ("SET", "a", "1"))
+    server.submit(make_request_id(), ("SET", "a", "1"))
     # `since` is the link of the configuration's last change.
     without_b = replace(config, members=config.members[::2], since=3)
 
     server.replica.now = 5.0
-    server.replica.install(4, LEGACY_LINK_0, replace(before, charter=without_b, master=None))
+    server.replica.install(
+        4, LINK_0_WITHOUT_SETTINGS, replace(before, charter=without_b, master=None)
+    )
 
     assert isinstance(server.replica.paxos.wish, Updates)
     assert server.replica.paxos.wish.passed == 0
@@ -396,7 +404,7 @@ def test_time_passes_between_restarts(
     """An orderly stop loses almost no time, and a crash only the time since the last link."""
     cluster = SimulatedCluster(
         "A",
-        strategies=WITH_MASTER if master else WITHOUT_MASTER,
+        strategies=STRATEGIES_WITH_MASTER if master else STRATEGIES_WITHOUT_MASTER,
         founded=True,
         machine=find_machine("dictionary"),
     )

@@ -9,8 +9,15 @@ the replicated membership and settings. A bid is a proposal to become or stay ma
 """
 
 import pytest
-from tests.chain.support import CLUSTER_CONFIG, ManualReplica, request, sent, stored_state, write
-from tests.strategies.support import link_of_call, message_counts, trace_events
+from tests.chain.support import (
+    CLUSTER_CONFIG,
+    ManualReplica,
+    make_request_id,
+    sent_messages,
+    stored_state,
+    write_update,
+)
+from tests.strategies.support import chosen_link_number, message_counts, trace_events
 
 from composable_paxos import LOWEST, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Timer
@@ -37,8 +44,8 @@ def test_the_first_server_proposes_and_the_others_forward_to_it() -> None:
     first = started_server("A")
     second = started_server("B")
 
-    assert {uid for uid, _ in sent(first.write("x"), Prepare)} == {"B", "C"}
-    assert sent(second.write("y")) == [("A", Forward(updates=(write("y"),)))]
+    assert {uid for uid, _ in sent_messages(first.write("x"), Prepare)} == {"B", "C"}
+    assert sent_messages(second.write("y")) == [("A", Forward(updates=(write_update("y"),)))]
 
 
 def test_a_leader_that_does_nothing_is_skipped_until_it_votes() -> None:
@@ -46,7 +53,7 @@ def test_a_leader_that_does_nothing_is_skipped_until_it_votes() -> None:
     second = started_server("B")
     second.write("x")
 
-    assert sent(second.timeout(Timer.FORWARD), Prepare)
+    assert sent_messages(second.timeout(Timer.FORWARD), Prepare)
 
     position_report = Sync(votes_from=0)
     second.receive(position_report, sender="A")
@@ -64,14 +71,14 @@ def test_a_server_that_asks_to_be_admitted_is_skipped_at_once() -> None:
     """A server that asks for admission has lost its disk, and cannot propose."""
     second = started_server("B")
     admission = Update(
-        request_id=request(1, "new-life"),
+        request_id=make_request_id(1, "new-life"),
         command=admit_command("A", incarnation_id="new-life", previous_id="birth-of-A"),
         since=1,  # The link in progress when the request was first sent.
     )
 
     outbox = second.receive(Forward(updates=(admission,)), sender="A")
 
-    assert sent(outbox, Prepare)
+    assert sent_messages(outbox, Prepare)
 
 
 def test_a_master_takes_precedence_over_the_fixed_order() -> None:
@@ -98,7 +105,7 @@ def test_five_clients_at_once_cause_no_dueling_proposers(seed: int) -> None:
     calls = [cluster.submit("ABC"[n % 3], ("SET", f"v{n}")) for n in range(5)]
 
     assert cluster.run_until(lambda: not cluster.unanswered, limit_seconds=5.0)
-    assert sorted(map(link_of_call, calls)) == [1, 2, 3, 4, 5]
+    assert sorted(map(chosen_link_number, calls)) == [1, 2, 3, 4, 5]
     assert not trace_events(cluster, "round lost")
     assert message_counts(cluster, server="B")["Prepare"] == 0
 

@@ -16,21 +16,21 @@ from functools import partial
 import pytest
 from tests.chain.support import (
     INITIAL_MEMBERS,
-    LEGACY_LINK_0,
-    MASTER_B,
+    LINK_0_WITHOUT_SETTINGS,
+    LINK_ELECTING_B,
     ManualReplica,
     events,
-    link_of,
-    read,
-    request,
-    sent,
+    link_with_updates,
+    make_request_id,
+    read_update,
+    sent_messages,
     stored_state,
-    timers,
-    write,
+    timer_changes,
+    write_update,
 )
 from tests.strategies.support import (
+    chosen_link_number,
     cluster_with_master,
-    link_of_call,
     message_counts,
     other_uids,
     result_of,
@@ -49,14 +49,14 @@ from multipaxos.strategies.forwarding import (
 )
 
 FORWARDING = compose(("detours", "forwarding", "lease"))
-LED_BY_B = stored_state(snapshot=Snapshot(master=MASTER_B))
+LED_BY_B = stored_state(snapshot=Snapshot(master=LINK_ELECTING_B))
 POSITION_OF_B = IAmAt(
     asked_in="birth-of-A",  # Echoes the incarnation id in the probe.
     birth="birth-of-B",
     newborn=False,  # B already knows the chain.
     may_have_voted_on=1,
     founders=INITIAL_MEMBERS,
-    founding=LEGACY_LINK_0,
+    founding=LINK_0_WITHOUT_SETTINGS,
 )
 MASTER_C = NewMaster(uid="C", lease_seconds=2.0, bid="bid-of-C")
 
@@ -73,12 +73,12 @@ def test_an_update_goes_to_the_master() -> None:
 
     outbox = server.write("x")
 
-    assert sent(outbox) == [("B", Forward(updates=(write("x"),)))]
-    assert list(server.replica.queue) == [request()]
-    assert timers(outbox) == {Timer.FORWARD: server.settings.retransmit_seconds}
+    assert sent_messages(outbox) == [("B", Forward(updates=(write_update("x"),)))]
+    assert list(server.replica.queue) == [make_request_id()]
+    assert timer_changes(outbox) == {Timer.FORWARD: server.settings.retransmit_seconds}
     (event,) = events(outbox, EventKind.FORWARDED)
     assert event.text == "request client/1 goes to B"
-    assert event.details["request_id"] == request()
+    assert event.details["request_id"] == make_request_id()
     assert event.details["master"] == "B"
 
 
@@ -88,8 +88,8 @@ def test_only_the_new_update_is_forwarded_at_once() -> None:
 
     outbox = server.write("y", client="two")
 
-    assert sent(outbox) == [("B", Forward(updates=(write("y", client="two"),)))]
-    assert timers(outbox) == {}
+    assert sent_messages(outbox) == [("B", Forward(updates=(write_update("y", client="two"),)))]
+    assert timer_changes(outbox) == {}
 
 
 def test_an_undecided_update_is_forwarded_again() -> None:
@@ -100,15 +100,15 @@ def test_an_undecided_update_is_forwarded_again() -> None:
 
     for _ in range(2):
         outbox = server.timeout(Timer.FORWARD)
-        both = Forward(updates=(write("x", client="one"), write("y", client="two")))
-        assert sent(outbox, Forward) == [("B", both), ("C", both)]
-        assert timers(outbox) == {Timer.FORWARD: 1.0}
+        both = Forward(updates=(write_update("x", client="one"), write_update("y", client="two")))
+        assert sent_messages(outbox, Forward) == [("B", both), ("C", both)]
+        assert timer_changes(outbox) == {Timer.FORWARD: 1.0}
 
 
 def test_forwarding_stops_when_the_update_is_in_the_chain() -> None:
     server = follower()
     server.write("x")
-    server.decide(link_of(write("x")))
+    server.decide(link_with_updates(write_update("x")))
 
     assert server.timeout(Timer.FORWARD) == Outbox()
 
@@ -116,10 +116,10 @@ def test_forwarding_stops_when_the_update_is_in_the_chain() -> None:
 def test_a_later_update_restarts_the_forward_timer() -> None:
     server = follower()
     server.write("x")
-    server.decide(link_of(write("x")))
+    server.decide(link_with_updates(write_update("x")))
     server.timeout(Timer.FORWARD)
 
-    assert timers(server.write("y", 2)) == {Timer.FORWARD: 1.0}
+    assert timer_changes(server.write("y", 2)) == {Timer.FORWARD: 1.0}
 
 
 @pytest.mark.parametrize("links_behind, is_caught_up", [(1, True), (0, False)])
@@ -129,13 +129,15 @@ def test_a_server_that_forwards_a_decided_update_is_caught_up_if_behind(
     # "sync" is the catch-up strategy.
     server = ManualReplica(compose(("forwarding", "sync", "lease")), state=LED_BY_B)
     server.start()
-    server.decide(link_of(write("x")))
+    server.decide(link_with_updates(write_update("x")))
 
     outbox = server.receive(
-        Forward(updates=(write("x"),)), sender="C", instance=server.replica.instance - links_behind
+        Forward(updates=(write_update("x"),)),
+        sender="C",
+        instance=server.replica.instance - links_behind,
     )
 
-    assert bool(sent(outbox)) == is_caught_up
+    assert bool(sent_messages(outbox)) == is_caught_up
 
 
 @pytest.mark.parametrize("reason", [Timer.FORWARD, MASTER_C])
@@ -145,11 +147,11 @@ def test_a_superseded_request_is_answered_instead_of_forwarded(
     """The client has sent its next request elsewhere, and the master would not report that."""
     server = follower()
     server.write("x", 1)
-    server.decide(link_of(write("y", 2)))
+    server.decide(link_with_updates(write_update("y", 2)))
 
     outbox = server.timeout(reason) if isinstance(reason, Timer) else server.decide(reason)
 
-    assert sent(outbox) == []
+    assert sent_messages(outbox) == []
     assert [type(answer.outcome) for answer in outbox.answers] == [Unknown]
     assert server.replica.queue == {}
 
@@ -167,14 +169,14 @@ def test_a_new_master_gets_the_queued_updates() -> None:
 
     outbox = server.decide(MASTER_C)
 
-    assert sent(outbox) == [("C", Forward(updates=(write("x"),)))]
+    assert sent_messages(outbox) == [("C", Forward(updates=(write_update("x"),)))]
 
 
 def test_links_of_other_kinds_forward_nothing() -> None:
     server = follower()
     server.write("x", client="one")
 
-    assert sent(server.decide(link_of(write("y", client="two")))) == []
+    assert sent_messages(server.decide(link_with_updates(write_update("y", client="two")))) == []
 
 
 def test_forwarding_is_limited_to_a_batch_at_a_time() -> None:
@@ -185,21 +187,21 @@ def test_forwarding_is_limited_to_a_batch_at_a_time() -> None:
 
     outbox = server.timeout(Timer.FORWARD)
 
-    (uid, forward), (another, same) = sent(outbox, Forward)
+    (uid, forward), (another, same) = sent_messages(outbox, Forward)
     assert (uid, another) == ("B", "C")
     assert forward == same
     assert isinstance(forward, Forward)
     assert len(forward.updates) == FORWARDS_AT_ONCE_MAX == 64
-    assert forward.updates[0] == write("x", client="client-0")
+    assert forward.updates[0] == write_update("x", client="client-0")
 
 
 def test_an_update_is_not_sent_straight_back_to_where_it_came_from() -> None:
     server = follower()
 
-    outbox = server.receive(Forward(updates=(write("x"),)), sender="B")
+    outbox = server.receive(Forward(updates=(write_update("x"),)), sender="B")
 
-    assert sent(outbox) == []
-    assert list(server.replica.queue) == [request()]
+    assert sent_messages(outbox) == []
+    assert list(server.replica.queue) == [make_request_id()]
 
 
 def test_large_updates_are_resent_one_at_a_time_and_not_at_renewals() -> None:
@@ -209,8 +211,8 @@ def test_large_updates_are_resent_one_at_a_time_and_not_at_renewals() -> None:
     server.write(value, client="first")
     server.write(value, client="second")
 
-    at_renewal = sent(server.decide(replace(MASTER_B, bid="renewal")))
-    at_timeout = sent(server.timeout(Timer.FORWARD))
+    at_renewal = sent_messages(server.decide(replace(LINK_ELECTING_B, bid="renewal")))
+    at_timeout = sent_messages(server.timeout(Timer.FORWARD))
 
     assert not [message for _, message in at_renewal if isinstance(message, Forward)]
     repeated = {message.updates for _, message in at_timeout if isinstance(message, Forward)}
@@ -220,9 +222,9 @@ def test_large_updates_are_resent_one_at_a_time_and_not_at_renewals() -> None:
 def test_an_update_of_a_third_server_goes_on_to_the_master() -> None:
     server = follower()
 
-    outbox = server.receive(Forward(updates=(write("x"),)), sender="C")
+    outbox = server.receive(Forward(updates=(write_update("x"),)), sender="C")
 
-    assert sent(outbox) == [("B", Forward(updates=(write("x"),)))]
+    assert sent_messages(outbox) == [("B", Forward(updates=(write_update("x"),)))]
 
 
 @pytest.mark.parametrize("master", [None, "A"])
@@ -234,7 +236,7 @@ def test_nothing_is_forwarded_without_another_master(master: str | None) -> None
     outbox = server.write("x")
 
     assert outbox == Outbox()
-    assert server.replica.paxos.wish == link_of(write("x"))
+    assert server.replica.paxos.wish == link_with_updates(write_update("x"))
 
 
 def test_a_master_that_may_not_vote_yet_forwards_nothing() -> None:
@@ -245,37 +247,37 @@ def test_a_master_that_may_not_vote_yet_forwards_nothing() -> None:
     )
     server.start()
 
-    outbox = server.receive(Forward(updates=(write("x"),)))
+    outbox = server.receive(Forward(updates=(write_update("x"),)))
 
     assert outbox == Outbox()
-    assert list(server.replica.queue) == [request()]
+    assert list(server.replica.queue) == [make_request_id()]
 
 
 def test_nothing_is_forwarded_when_the_lease_has_ended() -> None:
     server = follower()
     server.timeout(Timer.FOREIGN_LEASE)  # B's lease expires.
 
-    assert sent(server.write("x")) == []
-    assert server.replica.paxos.wish == link_of(write("x"))
+    assert sent_messages(server.write("x")) == []
+    assert server.replica.paxos.wish == link_with_updates(write_update("x"))
 
 
 def test_a_refused_update_is_not_forwarded() -> None:
     server = follower()
     server.write("x")
-    server.decide(link_of(write("x")))
+    server.decide(link_with_updates(write_update("x")))
 
     outbox = server.write("x")
 
-    assert sent(outbox) == []
+    assert sent_messages(outbox) == []
     assert len(outbox.answers) == 1
 
 
 def test_a_read_is_forwarded_like_an_update() -> None:
     server = follower()
 
-    outbox = server.submit(read().request_id, ("GET",))
+    outbox = server.submit(read_update().request_id, ("GET",))
 
-    assert sent(outbox) == [("B", Forward(updates=(read(),)))]
+    assert sent_messages(outbox) == [("B", Forward(updates=(read_update(),)))]
 
 
 # ------------------------------------------------------------------------------- on a whole cluster
@@ -287,7 +289,7 @@ def test_clients_of_all_servers_are_served_under_a_master() -> None:
     calls = [cluster.submit(uid, ("SET", f"{uid}{n}")) for n in range(10) for uid in "ABC"]
     cluster.run_for(3.0)
 
-    link_numbers = {link_of_call(call) for call in calls}
+    link_numbers = {chosen_link_number(call) for call in calls}
     requests = []
     for link in link_numbers:
         chosen = cluster.invariants.chosen[link].value
@@ -322,7 +324,7 @@ def test_updates_that_wait_for_a_dead_master_are_proposed_after_its_lease() -> N
     read_call = cluster.submit(other, ("GET",))
     cluster.run_for(1.0)
 
-    assert link_of_call(call) > 0
+    assert chosen_link_number(call) > 0
     assert result_of(read_call) == "x"
 
 
@@ -331,10 +333,12 @@ def test_a_message_takes_updates_up_to_its_limit(excess: int, sizes: list[int]) 
     server = follower()
     server.write("", client="first")
     server.write(
-        "x" * (FORWARD_CHARACTERS_MAX - 2 * write("").characters + excess), client="second"
+        "x" * (FORWARD_CHARACTERS_MAX - 2 * write_update("").characters + excess), client="second"
     )
 
-    forwards = [message for uid, message in sent(server.timeout(Timer.FORWARD)) if uid == "B"]
+    forwards = [
+        message for uid, message in sent_messages(server.timeout(Timer.FORWARD)) if uid == "B"
+    ]
 
     assert [len(message.updates) for message in forwards if isinstance(message, Forward)] == sizes
 
@@ -351,7 +355,7 @@ def test_large_updates_do_not_share_a_message() -> None:
 
     forwards = [
         forward.updates
-        for uid, forward in sent(outbox)
+        for uid, forward in sent_messages(outbox)
         if uid == "B" and isinstance(forward, Forward)
     ]
     assert [len(updates) for updates in forwards] == [2, 2, 1, 1, 3]
@@ -415,9 +419,9 @@ def test_relaying_ends_when_the_master_answers() -> None:
 
     for relayed in (first, second):
         position_request = WhereAreYou(birth="birth-of-A", release=RELEASE)
-        assert sent(relayed, WhereAreYou) == [("B", position_request)]
-        assert [uid for uid, _ in sent(relayed, Forward)] == ["B", "C"]
-    assert [uid for uid, _ in sent(direct)] == ["B"]
+        assert sent_messages(relayed, WhereAreYou) == [("B", position_request)]
+        assert [uid for uid, _ in sent_messages(relayed, Forward)] == ["B", "C"]
+    assert [uid for uid, _ in sent_messages(direct)] == ["B"]
 
 
 def test_a_healed_cluster_uses_the_direct_route_again() -> None:
@@ -443,11 +447,11 @@ def test_an_update_is_relayed_once() -> None:
     """Two relaying servers would otherwise send the update back and forth forever."""
     server = follower()
 
-    first = server.receive(Forward(updates=(write("x"),)), sender="C")
-    second = server.receive(Forward(updates=(write("x"),)), sender="C")
+    first = server.receive(Forward(updates=(write_update("x"),)), sender="C")
+    second = server.receive(Forward(updates=(write_update("x"),)), sender="C")
 
-    assert sent(first) == [("B", Forward(updates=(write("x"),)))]
-    assert sent(second) == []
+    assert sent_messages(first) == [("B", Forward(updates=(write_update("x"),)))]
+    assert sent_messages(second) == []
 
 
 def is_answered(call: ClientCall) -> bool:

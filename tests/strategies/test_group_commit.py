@@ -17,12 +17,12 @@ from tests.chain.support import (
     CLUSTER_CONFIG,
     FIRST_PROPOSAL_OF_B,
     ManualReplica,
-    link_of,
-    request,
-    sent,
+    link_with_updates,
+    make_request_id,
+    sent_messages,
     stored_state,
-    timers,
-    write,
+    timer_changes,
+    write_update,
 )
 from tests.strategies.support import cluster_with_master, other_uids, result_of
 from typing_extensions import override
@@ -48,7 +48,10 @@ from multipaxos.speed.group_commit import DECIDED_LINKS_MAX, GroupCommit
 WITH_GROUP_COMMIT = compose(("rejoin", "sync", "resolution", "group-commit"))
 MASTER_WITH_GROUP_COMMIT = compose(("master", "lease", "resolution", "group-commit"))
 A1, A2, B3 = ProposalID(1, "A"), ProposalID(2, "A"), ProposalID(3, "B")
-X, Y = link_of(write("x", client="x")), link_of(write("y", client="y"))
+X, Y = (
+    link_with_updates(write_update("x", client="x")),
+    link_with_updates(write_update("y", client="y")),
+)
 
 
 def started_server(**arguments: object) -> ManualReplica:
@@ -81,7 +84,7 @@ def test_a_decided_link_is_not_saved_by_itself() -> None:
     outbox = started_server().decide(X)
 
     assert outbox.save is None
-    assert timers(outbox)[Timer.SETTLE] == 0.1
+    assert timer_changes(outbox)[Timer.SETTLE] == 0.1
 
 
 def test_a_decided_link_is_saved_with_the_next_vote() -> None:
@@ -116,7 +119,7 @@ def test_later_links_do_not_restart_the_delayed_save_timer() -> None:
     server.timeout(Timer.SETTLE)
     third = server.decide(Nothing())
 
-    sets_timer = [Timer.SETTLE in timers(outbox) for outbox in (first, second, third)]
+    sets_timer = [Timer.SETTLE in timer_changes(outbox) for outbox in (first, second, third)]
 
     assert sets_timer == [True, False, True]
 
@@ -177,7 +180,7 @@ def test_a_vote_is_sent_after_its_save(message: Prepare | Accept, reply: type) -
 
     assert outbox.before_save is None
     assert outbox.save is not None
-    assert sent(outbox, reply) != []
+    assert sent_messages(outbox, reply) != []
 
 
 def test_a_proposer_saves_its_promise_before_it_sends_prepare() -> None:
@@ -187,7 +190,7 @@ def test_a_proposer_saves_its_promise_before_it_sends_prepare() -> None:
     assert outbox.before_save is None
     assert outbox.save is not None
     assert outbox.save.state.acceptor.promised_id == A2
-    assert sent(outbox, Prepare) != []
+    assert sent_messages(outbox, Prepare) != []
 
 
 def test_a_repeated_nack_needs_no_save() -> None:
@@ -197,7 +200,7 @@ def test_a_repeated_nack_needs_no_save() -> None:
     outbox = server.receive(Prepare(proposal_id=FIRST_PROPOSAL_OF_B))
 
     assert outbox.save is None
-    assert sent(outbox) == [
+    assert sent_messages(outbox) == [
         ("B", Nack(acceptor="A", proposal_id=FIRST_PROPOSAL_OF_B, promised_id=B3)),
     ]
 
@@ -206,10 +209,10 @@ def test_other_durable_changes_are_saved_at_once() -> None:
     server = started_server(
         state=stored_state(uid="A", birth="second", snapshot=Snapshot(charter=CLUSTER_CONFIG))
     )
-    update = write("x")
+    update = write_update("x")
     admission = replace(update, command=admit_command("A", "second", "birth-of-A"))
 
-    outbox = server.decide(link_of(admission))
+    outbox = server.decide(link_with_updates(admission))
 
     assert outbox.save is not None
     assert outbox.save.state.votes_from == 2  # The first link on which it may vote.
@@ -250,7 +253,9 @@ def test_an_accept_waits_until_its_number_is_durably_promised() -> None:
     outbox = server.timeout(Timer.TAKEOVER)
 
     assert outbox.before_save is None
-    assert [message for _, message in sent(outbox, Accept)] == [Accept(proposal_id=A2, value=X)] * 2
+    assert [message for _, message in sent_messages(outbox, Accept)] == [
+        Accept(proposal_id=A2, value=X)
+    ] * 2
 
 
 def test_a_masters_accept_precedes_the_save_although_nothing_was_promised() -> None:
@@ -265,7 +270,7 @@ def test_a_masters_accept_precedes_the_save_although_nothing_was_promised() -> N
 
     assert [envelope.message for envelope in before_save(outbox).send] == [
         # `since` is the link that was in progress when the request was first sent.
-        Accept(proposal_id=A1, value=link_of(write("x", since=2)))
+        Accept(proposal_id=A1, value=link_with_updates(write_update("x", since=2)))
     ] * 2
     assert outbox.save is not None
 
@@ -276,11 +281,11 @@ def test_a_client_is_answered_before_the_save_of_the_next_link() -> None:
     server.receive(promise())
     server.write("y", client="other")
 
-    outbox = server.receive(accepted("B", link_of(write("x")), A2))
+    outbox = server.receive(accepted("B", link_with_updates(write_update("x")), A2))
 
     assert outbox.save is not None
     assert before_save(outbox).answers == (
-        Answer(request_id=request(), outcome=Chosen(link=1, result=True)),
+        Answer(request_id=make_request_id(), outcome=Chosen(link=1, result=True)),
     )
     assert outbox.answers == ()
 
@@ -290,7 +295,7 @@ def test_without_a_save_the_outbox_is_not_split() -> None:
     server.write("x")
     server.receive(promise())
 
-    outbox = server.receive(accepted("B", link_of(write("x")), A2))
+    outbox = server.receive(accepted("B", link_with_updates(write_update("x")), A2))
 
     assert (outbox.save, outbox.before_save) == (None, None)
     assert len(outbox.answers) == 1
@@ -314,19 +319,19 @@ def test_messages_that_depend_on_the_own_vote_wait_for_its_save() -> None:
     assert outbox.before_save is None
     assert outbox.save is not None
     assert outbox.save.state.instance == 2
-    assert sent(outbox, Accepted) != []
+    assert sent_messages(outbox, Accepted) != []
 
 
 def test_an_answer_that_follows_from_the_own_vote_waits_for_its_save() -> None:
     """After a crash the vote would be gone, and another value could be chosen."""
     server = started_server()
-    server.submit(request(1, "x"), ("SET", "x"))
+    server.submit(make_request_id(1, "x"), ("SET", "x"))
     server.receive(accepted("B", X, B3))
 
     outbox = server.receive(Accept(proposal_id=B3, value=X))
 
     assert outbox.before_save is None
-    assert [answer.request_id for answer in outbox.answers] == [request(1, "x")]
+    assert [answer.request_id for answer in outbox.answers] == [make_request_id(1, "x")]
 
 
 def test_sending_before_the_save_resumes_after_the_deciding_vote_is_saved() -> None:

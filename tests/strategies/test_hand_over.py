@@ -13,7 +13,7 @@ from dataclasses import replace
 
 import pytest
 from tests.strategies.support import (
-    WITH_MASTER,
+    STRATEGIES_WITH_MASTER,
     cluster_with_master,
     other_uids,
     result_of,
@@ -202,7 +202,7 @@ def test_a_textbook_server_can_be_the_successor(*, elects: bool) -> None:
     cluster = SimulatedCluster(
         ("A", "B", "C"),
         seed=0,
-        strategies=WITH_MASTER,
+        strategies=STRATEGIES_WITH_MASTER,
         founded=True,
         equipment={"C": ReplicaSpec(textbook_class, Settings())},
     )

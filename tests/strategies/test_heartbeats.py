@@ -18,15 +18,15 @@ from dataclasses import replace
 import pytest
 from tests.chain.support import (
     CLUSTER_CONFIG,
-    MASTER_B,
+    LINK_ELECTING_B,
     ManualReplica,
+    make_request_id,
     refusals,
-    request,
-    sent,
+    sent_messages,
     stored_state,
 )
 from tests.strategies.support import (
-    WITH_MASTER,
+    STRATEGIES_WITH_MASTER,
     cluster_with_master,
     current_link_numbers,
     master_of,
@@ -58,15 +58,15 @@ C2 = ProposalID(2, "C")
 # -- a follower ------------------------------------------------------------------------------------
 
 # *count* numbers the renewals, and *members_since* is the version of the membership.
-RENEWAL_REQUEST = RenewLease(bid=MASTER_B.bid, count=1, members_since=0)
-GRANT = LeaseRenewed(bid=MASTER_B.bid, count=1)
+RENEWAL_REQUEST = RenewLease(bid=LINK_ELECTING_B.bid, count=1, members_since=0)
+GRANT = LeaseRenewed(bid=LINK_ELECTING_B.bid, count=1)
 REFUSAL = replace(GRANT, is_granted=False)
 POSITION_REQUEST = WhereAreYou(birth="birth-of-B", release=RELEASE)
 
 
 def restarted_follower() -> ManualReplica:
     """Return server A at link 5, just started under master B."""
-    snapshot = Snapshot(master=MASTER_B, charter=CLUSTER_CONFIG)
+    snapshot = Snapshot(master=LINK_ELECTING_B, charter=CLUSTER_CONFIG)
     server = ManualReplica(REPLICA_CLASS, state=stored_state(instance=5, snapshot=snapshot))
     server.start()
     return server
@@ -74,12 +74,12 @@ def restarted_follower() -> ManualReplica:
 
 def follower(*, birth: str | None = None) -> ManualReplica:
     """Return server A at link 5, which has just learned the bid of master B."""
-    snapshot = Snapshot(master=replace(MASTER_B, bid="earlier"), charter=CLUSTER_CONFIG)
+    snapshot = Snapshot(master=replace(LINK_ELECTING_B, bid="earlier"), charter=CLUSTER_CONFIG)
     server = ManualReplica(
         REPLICA_CLASS, state=stored_state(instance=4, snapshot=snapshot, birth=birth)
     )
     server.start()
-    server.decide(MASTER_B)
+    server.decide(LINK_ELECTING_B)
     return server
 
 
@@ -103,14 +103,14 @@ def test_a_renewal_is_granted_if_nothing_is_promised_from_the_masters_link_on(
     server: ManualReplica, instance: int
 ) -> None:
     """A follower that counts the master's votes itself is often a link ahead of the master."""
-    assert sent(server.receive(RENEWAL_REQUEST, instance=instance)) == [("B", GRANT)]
+    assert sent_messages(server.receive(RENEWAL_REQUEST, instance=instance)) == [("B", GRANT)]
 
 
 def test_a_grant_restarts_the_lease_timer_and_saves_nothing() -> None:
     outbox = follower().receive(RENEWAL_REQUEST)
 
-    assert sent(outbox) == [("B", GRANT)]
-    assert outbox.timers == {Timer.FOREIGN_LEASE: MASTER_B.lease_seconds}
+    assert sent_messages(outbox) == [("B", GRANT)]
+    assert outbox.timers == {Timer.FOREIGN_LEASE: LINK_ELECTING_B.lease_seconds}
     assert outbox.save is None
 
 
@@ -137,7 +137,7 @@ def test_a_refused_renewal_does_not_restart_the_lease_timer(
 ) -> None:
     outbox = server.receive(renewal, instance=instance)
 
-    assert sent(outbox) == [("B", replace(REFUSAL, bid=renewal.bid))]
+    assert sent_messages(outbox) == [("B", replace(REFUSAL, bid=renewal.bid))]
     assert outbox.timers == {}
 
 
@@ -150,20 +150,20 @@ def test_a_request_that_was_granted_is_ignored_when_it_comes_again() -> None:
     older = server.receive(RENEWAL_REQUEST)
     assert repeated == older == Outbox()
     newer = server.receive(replace(RENEWAL_REQUEST, count=3))
-    assert sent(newer) == [("B", replace(GRANT, count=3))]
+    assert sent_messages(newer) == [("B", replace(GRANT, count=3))]
 
 
 def test_an_expired_lease_can_only_be_renewed_by_a_link() -> None:
     server = follower()
     server.timeout(Timer.FOREIGN_LEASE)
 
-    assert sent(server.receive(RENEWAL_REQUEST)) == [("B", REFUSAL)]
-    assert sent(server.receive(POSITION_REQUEST), LeaseRenewed) == []
+    assert sent_messages(server.receive(RENEWAL_REQUEST)) == [("B", REFUSAL)]
+    assert sent_messages(server.receive(POSITION_REQUEST), LeaseRenewed) == []
 
 
 def test_a_follower_that_is_behind_grants_and_catches_up() -> None:
     """In an idle cluster, no later link would reveal the gap."""
-    assert sent(follower().receive(RENEWAL_REQUEST, instance=7)) == [
+    assert sent_messages(follower().receive(RENEWAL_REQUEST, instance=7)) == [
         ("B", GRANT),
         ("B", Sync(votes_from=0)),  # Requests the missing links.
     ]
@@ -173,9 +173,9 @@ def test_a_follower_offers_grants_only_to_a_master_that_supports_heartbeats() ->
     """Release 0.3.0 would report the offer as malformed."""
     server = follower()
 
-    assert sent(server.receive(POSITION_REQUEST), LeaseRenewed) == [("B", OFFER_TO_GRANT)]
-    assert sent(server.receive(replace(POSITION_REQUEST, release=3)), LeaseRenewed) == []
-    assert sent(server.receive(POSITION_REQUEST, sender="C"), LeaseRenewed) == []
+    assert sent_messages(server.receive(POSITION_REQUEST), LeaseRenewed) == [("B", OFFER_TO_GRANT)]
+    assert sent_messages(server.receive(replace(POSITION_REQUEST, release=3)), LeaseRenewed) == []
+    assert sent_messages(server.receive(POSITION_REQUEST, sender="C"), LeaseRenewed) == []
 
 
 def test_a_competing_proposer_forces_a_renewal_by_link_and_is_caught_up() -> None:
@@ -185,27 +185,32 @@ def test_a_competing_proposer_forces_a_renewal_by_link_and_is_caught_up() -> Non
     server.receive(RENEWAL_REQUEST)
     competing_prepare = Prepare(proposal_id=C2)
 
-    assert sent(server.receive(competing_prepare, sender="C")) == [("B", replace(REFUSAL, count=0))]
-    assert sent(without_request.receive(competing_prepare, sender="C")) == []
-    assert [uid for uid, _ in sent(server.decide(replace(MASTER_B, bid="next")), CatchUp)] == ["C"]
+    assert sent_messages(server.receive(competing_prepare, sender="C")) == [
+        ("B", replace(REFUSAL, count=0))
+    ]
+    assert sent_messages(without_request.receive(competing_prepare, sender="C")) == []
+    assert [
+        uid
+        for uid, _ in sent_messages(server.decide(replace(LINK_ELECTING_B, bid="next")), CatchUp)
+    ] == ["C"]
 
 
 def test_a_competing_proposer_forces_a_renewal_by_link_after_a_catch_up_too() -> None:
     """The snapshot's bid equals the renewed bid, but is a different object."""
     server = follower()
     server.receive(RENEWAL_REQUEST)
-    server.catch_up(9, replace(server.replica.snapshot, master=replace(MASTER_B)))
+    server.catch_up(9, replace(server.replica.snapshot, master=replace(LINK_ELECTING_B)))
 
     outbox = server.receive(Prepare(proposal_id=C2), sender="C")
 
-    assert sent(outbox, LeaseRenewed) == [("B", replace(REFUSAL, count=0))]
+    assert sent_messages(outbox, LeaseRenewed) == [("B", replace(REFUSAL, count=0))]
 
 
 def test_a_lost_forward_is_repeated_with_the_next_renewal() -> None:
     server = follower()
-    forward = sent(server.write("x"), Forward)
+    forward = sent_messages(server.write("x"), Forward)
 
-    assert sent(server.receive(RENEWAL_REQUEST), Forward) == forward != []
+    assert sent_messages(server.receive(RENEWAL_REQUEST), Forward) == forward != []
 
 
 # -- a master --------------------------------------------------------------------------------------
@@ -234,21 +239,21 @@ def accept_link_in_flight(server: ManualReplica) -> Outbox:
 
 def request_renewal(server: ManualReplica) -> LeaseRenewed:
     """Fire the renewal timer, and return the grant that would answer the master's request."""
-    ((_, renewal), *_) = sent(server.timeout(Timer.RENEWAL), RenewLease)
+    ((_, renewal), *_) = sent_messages(server.timeout(Timer.RENEWAL), RenewLease)
     assert isinstance(renewal, RenewLease)
     return LeaseRenewed(bid=renewal.bid, count=renewal.count)
 
 
 def proposes_lease_link(outbox: Outbox) -> bool:
     """Return whether *outbox* proposes a link that renews the lease."""
-    accepts = [message for _, message in sent(outbox) if isinstance(message, Accept)]
+    accepts = [message for _, message in sent_messages(outbox) if isinstance(message, Accept)]
     return any(isinstance(accept.value, NewMaster) for accept in accepts)
 
 
 def test_the_next_lease_counts_from_the_request_and_begins_with_a_quorum() -> None:
     server = elected_master()
     renewal_outbox = server.timeout(Timer.RENEWAL)
-    ((_, renewal), _) = sent(renewal_outbox)
+    ((_, renewal), _) = sent_messages(renewal_outbox)
     assert isinstance(renewal, RenewLease)
     assert renewal_outbox.timers[Timer.LEASE_RIGHT] == server.settings.held_lease_seconds
     before = server.replica.lease
@@ -289,14 +294,17 @@ def test_a_refusal_forces_a_renewal_by_link_at_once() -> None:
     server = elected_master()
 
     assert proposes_lease_link(server.receive(replace(request_renewal(server), is_granted=False)))
-    assert [uid for uid, _ in sent(accept_link_in_flight(server), WhereAreYou)] == ["B", "C"]
+    assert [uid for uid, _ in sent_messages(accept_link_in_flight(server), WhereAreYou)] == [
+        "B",
+        "C",
+    ]
 
 
 def test_a_peer_that_answers_but_offers_no_grants_forces_renewals_by_link() -> None:
     """The peer may run textbook Paxos, or an older release."""
     server = elected_master(offers="B")
     outbox = server.timeout(Timer.RENEWAL)
-    assert [(uid, type(message)) for uid, message in sent(outbox)] == [
+    assert [(uid, type(message)) for uid, message in sent_messages(outbox)] == [
         ("B", RenewLease),
         ("C", WhereAreYou),
     ]
@@ -331,9 +339,9 @@ def test_a_master_refuses_competing_proposers_during_a_heartbeat_lease() -> None
         True,
     )
     server.timeout(Timer.LEASE_RIGHT)
-    assert sent(server.receive(competing_prepare, sender="C"), Promise)
-    assert sent(without_renewal.receive(competing_prepare, sender="C"), Promise)
-    assert sent(without_renewal.timeout(Timer.RENEWAL), RenewLease) == []
+    assert sent_messages(server.receive(competing_prepare, sender="C"), Promise)
+    assert sent_messages(without_renewal.receive(competing_prepare, sender="C"), Promise)
+    assert sent_messages(without_renewal.timeout(Timer.RENEWAL), RenewLease) == []
 
 
 def test_a_membership_change_ends_a_heartbeat_lease_and_a_link_renews_it() -> None:
@@ -342,11 +350,11 @@ def test_a_membership_change_ends_a_heartbeat_lease_and_a_link_renews_it() -> No
     server.receive(request_renewal(server))
 
     for master_server in (server, with_link_lease):
-        master_server.submit(request(), admit_command("C", "new-life", "birth-of-C"))
+        master_server.submit(make_request_id(), admit_command("C", "new-life", "birth-of-C"))
 
     assert (server.replica.lease, with_link_lease.replica.lease) == (None, Timer.LEASE_LEFT)
     assert proposes_lease_link(accept_link_in_flight(server))
-    assert sent(with_link_lease.timeout(Timer.RENEWAL), RenewLease) == []
+    assert sent_messages(with_link_lease.timeout(Timer.RENEWAL), RenewLease) == []
 
 
 def test_a_link_in_flight_holds_up_no_renewal_unless_it_is_stuck() -> None:
@@ -357,14 +365,14 @@ def test_a_link_in_flight_holds_up_no_renewal_unless_it_is_stuck() -> None:
     server.receive(request_renewal(server))
 
     assert server.replica.lease is Timer.LEASE_RIGHT
-    assert sent(server.timeout(Timer.RENEWAL), RenewLease) == []
+    assert sent_messages(server.timeout(Timer.RENEWAL), RenewLease) == []
 
 
 def test_a_read_in_the_event_of_a_renewal_is_checked_by_the_new_lease() -> None:
     """The old lease's timer is cancelled before the read is checked against it."""
     server = elected_master()
     grant = request_renewal(server)
-    server.replica.propose_update(request(), ("GET",))
+    server.replica.propose_update(make_request_id(), ("GET",))
 
     assert [read.lease for read in server.receive(grant).reads] == [Timer.LEASE_RIGHT]
 
@@ -495,7 +503,7 @@ def test_a_follower_that_was_cut_off_follows_again_without_an_election() -> None
 
 def test_a_distant_master_keeps_probing_its_peers_when_idle() -> None:
     distant = NetworkModel(delay_seconds_min=0.02, delay_seconds_max=0.02)
-    cluster = SimulatedCluster(strategies=WITH_MASTER, founded=True, weather=distant)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITH_MASTER, founded=True, weather=distant)
     cluster.start()
     cluster.run_for(5)
 

@@ -20,7 +20,7 @@ from multipaxos.chain.effects import AppliedCommands, Changes, Outbox
 from multipaxos.chain.links import DecidedLink
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.execution.pipelined import PipelinedMachine
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import BACKGROUND_SAVE_SECONDS_MAX, SLOW_SAVE_SECONDS, Driver
 from multipaxos.runtime.ports import SaveWorker
@@ -144,7 +144,7 @@ def test_reads_wait_for_a_link_that_may_change_their_result(
     assert isinstance(follower, Express)
     reads: dict[str, Command] = {"a": ("GET", "a"), "b": ("GET", "b"), "size": ("DBSIZE",)}
     master.machine = PipelinedMachine(master.machine)
-    reads["together"] = pack([reads["b"], reads["size"]], reads=True)
+    reads["together"] = pack_pipeline([reads["b"], reads["size"]], reads=True)
     assert master.read_at_once(reads).keys() == reads.keys()
     assert master.read_at_once({1: reads["b"]}) == {1: None}
 

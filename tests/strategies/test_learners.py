@@ -16,16 +16,16 @@ from dataclasses import replace
 import pytest
 from tests.chain.support import (
     CLUSTER_CONFIG,
-    MASTER_B,
+    LINK_ELECTING_B,
     ManualReplica,
-    link_of,
-    request,
-    sent,
+    link_with_updates,
+    make_request_id,
+    sent_messages,
     stored_state,
-    write,
+    write_update,
 )
 from tests.strategies.support import (
-    WITH_MASTER,
+    STRATEGIES_WITH_MASTER,
     master_of,
     message_counts,
     message_type,
@@ -53,23 +53,23 @@ from multipaxos.speed.pipelining import AcceptedEarly
 
 WITH_AND_WITHOUT_FAST_PATH = pytest.mark.parametrize(
     "strategies",
-    [WITH_MASTER, strategy_names(master=True, without=["express"])],
+    [STRATEGIES_WITH_MASTER, strategy_names(master=True, without=["express"])],
     ids=["fast", "slow"],
 )
 
 # -- a follower ------------------------------------------------------------------------------------
 
 B1 = ProposalID(1, "B")
-ACCEPT = Accept(proposal_id=B1, value=link_of(write("x")))
+ACCEPT = Accept(proposal_id=B1, value=link_with_updates(write_update("x")))
 MASTERS_VOTE = Accepted(acceptor="B", proposal_id=B1, value=None)
-ANSWER = Answer(request_id=request(1), outcome=Chosen(link=1, result=True))
+ANSWER = Answer(request_id=make_request_id(1), outcome=Chosen(link=1, result=True))
 
 
 def waiting_follower(strategies: tuple[str, ...], servers: str = "ABC") -> ManualReplica:
     """Return server A, which has forwarded a write to its master B."""
     members = tuple(replace(CLUSTER_CONFIG.members[0], uid=uid) for uid in servers[1:])
     config = replace(CLUSTER_CONFIG, members=(CLUSTER_CONFIG.members[0], *members))
-    state = stored_state(snapshot=Snapshot(master=MASTER_B, charter=config))
+    state = stored_state(snapshot=Snapshot(master=LINK_ELECTING_B, charter=config))
     server = ManualReplica(compose(strategies), state=state, servers=servers)
     server.start()
     server.receive(replace(MASTERS_VOTE, acceptor="C"), sender="C", instance=0)  # It is not alone.
@@ -111,7 +111,7 @@ def test_an_answer_waits_for_the_save_of_the_followers_deciding_vote(
     assert outbox.save is not None
     assert [decided.link for decided in outbox.save.decided] == [ACCEPT.value]
     assert (outbox.before_save, outbox.answers) == (None, (ANSWER,))
-    assert sent(outbox) == [("B", replace(MASTERS_VOTE, acceptor="A"))]
+    assert sent_messages(outbox) == [("B", replace(MASTERS_VOTE, acceptor="A"))]
     reads_must_wait_for_save = server.replica.save_decides
     assert reads_must_wait_for_save
 
@@ -140,7 +140,7 @@ def test_the_master_sends_its_accept_before_its_save_and_its_vote_after(
 ) -> None:
     cluster, _ = wan_cluster(strategies=strategies)
     master = cluster.servers["A"].replica
-    forward = Forward(updates=(replace(write("x"), command=("SET", "k", "x")),))
+    forward = Forward(updates=(replace(write_update("x"), command=("SET", "k", "x")),))
 
     master.receive(replace(master.envelope_to("A", forward), sender="B"))
     outbox = master.take_outbox()
@@ -196,10 +196,12 @@ def test_writes_that_arrive_together_share_the_masters_vote_on_the_first_link() 
     master = cluster.servers["A"].replica
     vars(master).update(sends_probes=False)  # So it makes no pause between links.
     for uid in "BC":
-        forward = Forward(updates=(replace(write(uid, client=uid), command=("SET", "k", uid)),))
+        forward = Forward(
+            updates=(replace(write_update(uid, client=uid), command=("SET", "k", uid)),)
+        )
         master.receive(replace(master.envelope_to("A", forward), sender=uid))
 
-    votes = sent(master.take_outbox(), Accepted, AcceptedEarly)
+    votes = sent_messages(master.take_outbox(), Accepted, AcceptedEarly)
 
     assert sorted((uid, type(vote).__name__) for uid, vote in votes) == [
         ("B", "Accepted"),

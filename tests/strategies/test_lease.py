@@ -14,21 +14,21 @@ from dataclasses import replace
 
 import pytest
 from tests.chain.support import (
-    LEGACY_LINK_0,
-    MASTER_B,
+    LINK_0_WITHOUT_SETTINGS,
+    LINK_ELECTING_B,
     ManualReplica,
     events,
-    link_of,
+    link_with_updates,
+    make_request_id,
     refusals,
-    request,
-    sent,
+    sent_messages,
     stored_state,
-    timers,
-    write,
+    timer_changes,
+    write_update,
 )
 from tests.strategies.support import (
-    WITH_MASTER,
-    WITHOUT_MASTER,
+    STRATEGIES_WITH_MASTER,
+    STRATEGIES_WITHOUT_MASTER,
     cluster_with_master,
     other_uids,
     trace_events,
@@ -44,9 +44,9 @@ from multipaxos.strategies.lease import LeaseRespect
 
 C2 = ProposalID(2, "C")
 MASTERS_PROPOSAL_ID = ProposalID(1, "B")
-RENEWAL = replace(MASTER_B, bid="next-bid-of-B")
-VALUE = link_of(write("x"))
-LED_BY_B = stored_state(snapshot=Snapshot(master=MASTER_B))
+RENEWAL = replace(LINK_ELECTING_B, bid="next-bid-of-B")
+VALUE = link_with_updates(write_update("x"))
+LED_BY_B = stored_state(snapshot=Snapshot(master=LINK_ELECTING_B))
 LED_BY_A = stored_state(snapshot=Snapshot(master=NewMaster(uid="A", lease_seconds=2.0, bid="b")))
 
 
@@ -54,7 +54,7 @@ def follower_of_b() -> ManualReplica:
     """Return a server that has just learned that B is master."""
     server = ManualReplica(LeaseRespect)
     server.start()
-    server.decide(MASTER_B)
+    server.decide(LINK_ELECTING_B)
     return server
 
 
@@ -67,7 +67,7 @@ def test_a_competitor_of_the_master_gets_no_reply(message: Prepare | Accept) -> 
 
     outbox = server.receive(message, sender="C")
 
-    assert sent(outbox) == []
+    assert sent_messages(outbox) == []
     assert outbox.save is None
     assert refusals(outbox) == ["the lease of B has not expired"]
 
@@ -78,7 +78,7 @@ def test_a_competing_prepare_is_answered_when_the_lease_ends() -> None:
 
     outbox = server.timeout(Timer.FOREIGN_LEASE)
 
-    assert sent(outbox) == [
+    assert sent_messages(outbox) == [
         ("C", Promise(acceptor="A", proposal_id=C2, accepted_id=LOWEST, accepted_value=None))
     ]
 
@@ -89,7 +89,7 @@ def test_a_competing_prepare_for_a_closed_link_is_dropped() -> None:
 
     server.decide(VALUE)
 
-    assert sent(server.timeout(Timer.FOREIGN_LEASE)) == []
+    assert sent_messages(server.timeout(Timer.FOREIGN_LEASE)) == []
 
 
 def test_the_master_gets_votes() -> None:
@@ -98,8 +98,8 @@ def test_the_master_gets_votes() -> None:
     prepared = server.receive(Prepare(proposal_id=ProposalID(2, "B")))
     accepted = server.receive(Accept(proposal_id=ProposalID(2, "B"), value=VALUE))
 
-    assert [type(message) for _, message in sent(prepared)] == [Promise]
-    assert sent(accepted, Accepted) != []
+    assert [type(message) for _, message in sent_messages(prepared)] == [Promise]
+    assert sent_messages(accepted, Accepted) != []
 
 
 def test_proposal_number_1_stays_the_masters_when_its_lease_has_ended() -> None:
@@ -115,7 +115,7 @@ def test_proposal_number_1_stays_the_masters_when_its_lease_has_ended() -> None:
 def test_forgotten_votes_take_precedence_over_the_lease_as_refusal_reason() -> None:
     """A server that has lost its disk may vote only from link *votes_from* on."""
     server = ManualReplica(
-        LeaseRespect, state=stored_state(votes_from=9, snapshot=Snapshot(master=MASTER_B))
+        LeaseRespect, state=stored_state(votes_from=9, snapshot=Snapshot(master=LINK_ELECTING_B))
     )
     server.start()
 
@@ -142,7 +142,7 @@ def test_an_expired_lease_is_no_longer_respected() -> None:
     server.timeout(Timer.FOREIGN_LEASE)
 
     outbox = server.receive(Prepare(proposal_id=C2), sender="C")
-    assert [type(message) for _, message in sent(outbox)] == [Promise]
+    assert [type(message) for _, message in sent_messages(outbox)] == [Promise]
 
 
 def test_other_timers_do_not_end_another_servers_lease() -> None:
@@ -162,7 +162,7 @@ def test_a_full_lease_counts_from_learning() -> None:
 
     outbox = server.decide(NewMaster(uid="B", lease_seconds=7.0, bid="b"))
 
-    assert timers(outbox) == {Timer.FOREIGN_LEASE: 7.0}
+    assert timer_changes(outbox) == {Timer.FOREIGN_LEASE: 7.0}
     (event,) = events(outbox, EventKind.FOREIGN_LEASE)
     assert event.text == "respects the lease of B"
     assert (event.details["master"], event.details["seconds"]) == ("B", 7.0)
@@ -173,7 +173,7 @@ def test_a_renewal_restarts_the_lease_timer() -> None:
 
     outbox = server.decide(NewMaster(uid="B", lease_seconds=2.0, bid="next"))
 
-    assert timers(outbox) == {Timer.FOREIGN_LEASE: 2.0}
+    assert timer_changes(outbox) == {Timer.FOREIGN_LEASE: 2.0}
 
 
 def test_ordinary_links_do_not_restart_the_lease_timer() -> None:
@@ -181,7 +181,7 @@ def test_ordinary_links_do_not_restart_the_lease_timer() -> None:
 
     outbox = server.decide(VALUE)
 
-    assert timers(outbox) == {}
+    assert timer_changes(outbox) == {}
     assert not server.replica.may_propose()
 
 
@@ -191,8 +191,8 @@ def test_a_restart_restarts_the_lease_timer() -> None:
 
     outbox = server.start()
 
-    assert timers(outbox) == {Timer.FOREIGN_LEASE: 2.0}
-    assert sent(server.receive(Prepare(proposal_id=C2), sender="C")) == []
+    assert timer_changes(outbox) == {Timer.FOREIGN_LEASE: 2.0}
+    assert sent_messages(server.receive(Prepare(proposal_id=C2), sender="C")) == []
 
 
 def test_a_catch_up_restarts_the_lease_timer() -> None:
@@ -201,10 +201,12 @@ def test_a_catch_up_restarts_the_lease_timer() -> None:
     server.start()
     server.timeout(Timer.FOREIGN_LEASE)
 
-    server.replica.install(9, LEGACY_LINK_0, Snapshot(master=RENEWAL))  # Skip ahead to link 9.
+    server.replica.install(
+        9, LINK_0_WITHOUT_SETTINGS, Snapshot(master=RENEWAL)
+    )  # Skip ahead to link 9.
     outbox = server.replica.take_outbox()
 
-    assert timers(outbox) == {Timer.FOREIGN_LEASE: 2.0}
+    assert timer_changes(outbox) == {Timer.FOREIGN_LEASE: 2.0}
     assert not server.replica.may_propose()
 
 
@@ -213,10 +215,10 @@ def test_a_catch_up_without_a_renewal_keeps_the_lease_timer() -> None:
     server.start()
     server.timeout(Timer.FOREIGN_LEASE)
 
-    server.replica.install(9, LEGACY_LINK_0, LED_BY_B.snapshot)
+    server.replica.install(9, LINK_0_WITHOUT_SETTINGS, LED_BY_B.snapshot)
     outbox = server.replica.take_outbox()
 
-    assert timers(outbox) == {}
+    assert timer_changes(outbox) == {}
     assert server.replica.may_propose()
 
 
@@ -227,15 +229,15 @@ def test_a_renewal_counts_from_its_acceptance() -> None:
     accepted = server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
     learned = server.decide(RENEWAL, proposal_id=MASTERS_PROPOSAL_ID)
 
-    assert timers(accepted) == {Timer.FOREIGN_LEASE: 2.0}
-    assert timers(learned) == {}
+    assert timer_changes(accepted) == {Timer.FOREIGN_LEASE: 2.0}
+    assert timer_changes(learned) == {}
     assert not server.replica.may_propose()
 
 
 def test_a_shorter_renewal_does_not_shorten_the_wait() -> None:
     """The renewal may be a delayed message from before the master's restart."""
     server = follower_of_b()
-    shorter = replace(RENEWAL, lease_seconds=MASTER_B.lease_seconds / 10)
+    shorter = replace(RENEWAL, lease_seconds=LINK_ELECTING_B.lease_seconds / 10)
 
     outbox = server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=shorter), sender="B")
 
@@ -248,7 +250,7 @@ def test_a_repeated_accept_does_not_restart_the_lease_timer() -> None:
 
     repeated = server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
 
-    assert timers(repeated) == {}
+    assert timer_changes(repeated) == {}
 
 
 def test_a_dead_masters_last_renewal_grants_it_no_further_lease() -> None:
@@ -259,20 +261,20 @@ def test_a_dead_masters_last_renewal_grants_it_no_further_lease() -> None:
 
     outbox = server.decide(RENEWAL, proposal_id=C2)
 
-    assert timers(outbox) == {}
+    assert timer_changes(outbox) == {}
     assert server.replica.may_propose()
 
 
 def test_a_server_that_completes_a_dead_masters_renewal_starts_an_election() -> None:
     """The cluster would otherwise have no master until the next write."""
-    server = ManualReplica(compose(WITH_MASTER), state=LED_BY_B)
+    server = ManualReplica(compose(STRATEGIES_WITH_MASTER), state=LED_BY_B)
     server.start()
     server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
     server.timeout(Timer.FOREIGN_LEASE)
 
     outbox = server.decide(RENEWAL, proposal_id=C2)
 
-    assert timers(outbox)[Timer.ELECTION] is not None
+    assert timer_changes(outbox)[Timer.ELECTION] is not None
 
 
 def test_a_competitors_lease_counts_from_when_it_is_learned() -> None:
@@ -282,17 +284,17 @@ def test_a_competitors_lease_counts_from_when_it_is_learned() -> None:
         Accept(proposal_id=MASTERS_PROPOSAL_ID, value=replace(RENEWAL, uid="C"))
     )
 
-    assert timers(accepted) == {}
+    assert timer_changes(accepted) == {}
 
 
 def test_a_restarted_server_waits_out_the_lease_before_it_proposes() -> None:
     # The mixin "resolution" starts a Paxos round for queued requests.
     server = ManualReplica(compose(("lease", "resolution")), state=LED_BY_B)
-    server.replica.queue[request()] = write("x")
+    server.replica.queue[make_request_id()] = write_update("x")
 
     outbox = server.start()
 
-    assert sent(outbox) == []
+    assert sent_messages(outbox) == []
 
 
 # ------------------------------------------------------------------------------- whose lease counts
@@ -304,10 +306,10 @@ def test_no_lease_is_respected_unless_another_server_is_master(state: DurableSta
 
     outbox = server.start()
 
-    assert timers(outbox) == {Timer.FOREIGN_LEASE: None}
+    assert timer_changes(outbox) == {Timer.FOREIGN_LEASE: None}
     assert server.replica.may_propose()
     reply = server.receive(Prepare(proposal_id=C2), sender="C")
-    assert [type(message) for _, message in sent(reply)] == [Promise]
+    assert [type(message) for _, message in sent_messages(reply)] == [Promise]
 
 
 def test_winning_an_election_ends_the_old_masters_lease() -> None:
@@ -315,7 +317,7 @@ def test_winning_an_election_ends_the_old_masters_lease() -> None:
 
     outbox = server.decide(NewMaster(uid="A", lease_seconds=2.0, bid="b"))
 
-    assert timers(outbox) == {Timer.FOREIGN_LEASE: None}
+    assert timer_changes(outbox) == {Timer.FOREIGN_LEASE: None}
     assert server.replica.may_propose()
 
 
@@ -326,7 +328,7 @@ def test_the_newest_master_is_respected() -> None:
     reply_to_c = server.receive(Prepare(proposal_id=C2), sender="C")
     reply_to_b = server.receive(Prepare(proposal_id=ProposalID(3, "B")))
 
-    assert [type(message) for _, message in sent(reply_to_c)] == [Promise]
+    assert [type(message) for _, message in sent_messages(reply_to_c)] == [Promise]
     assert refusals(reply_to_b) == ["the lease of C has not expired"]
 
 
@@ -336,7 +338,7 @@ def test_a_server_without_the_master_strategy_respects_leases_too() -> None:
     cluster.crash(non_candidate)
     # Omit the mixins that run for master and serve reads under its lease.
     cluster.replica_class = compose(
-        [name for name in WITH_MASTER if name not in ("master", "reads")]
+        [name for name in STRATEGIES_WITH_MASTER if name not in ("master", "reads")]
     )
     cluster.restart(non_candidate)
     started_at = cluster.time.now
@@ -366,7 +368,7 @@ def test_the_chain_continues_when_mastership_is_switched_off() -> None:
     cluster, _ = cluster_with_master()
     for uid in cluster.uids:
         cluster.crash(uid)
-    cluster.replica_class = compose(WITHOUT_MASTER)
+    cluster.replica_class = compose(STRATEGIES_WITHOUT_MASTER)
     cluster.start()
 
     calls = [cluster.submit(uid, ("SET", uid)) for uid in cluster.uids]

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 from tests.strategies.support import (
-    WITH_MASTER,
-    link_of_call,
+    STRATEGIES_WITH_MASTER,
+    chosen_link_number,
     master_of,
     message_counts,
     other_uids,
@@ -59,7 +59,9 @@ class ContendedLock:
             founded=True,
             machine=Dictionary(),
             weather=NetworkModel(delay_seconds_min=delay_seconds, delay_seconds_max=delay_seconds),
-            driver_class=UnbatchedDifferentialDriver if strategies == WITH_MASTER else Driver,
+            driver_class=UnbatchedDifferentialDriver
+            if strategies == STRATEGIES_WITH_MASTER
+            else Driver,
         )
         self.cluster.start()
         self.cluster.run_for(2.2)  # Between two renewals of the master's lease.
@@ -98,7 +100,8 @@ class ContendedLock:
 
 
 @pytest.fixture(
-    params=[WITH_MASTER, strategy_names(master=True, without=["express"])], ids=["express", "slow"]
+    params=[STRATEGIES_WITH_MASTER, strategy_names(master=True, without=["express"])],
+    ids=["express", "slow"],
 )
 def scenario(request: pytest.FixtureRequest) -> ContendedLock:
     """Return a held lock in a cluster with or without the fast path."""
@@ -112,7 +115,9 @@ def test_waiters_share_the_link_of_the_release_in_their_order(scenario: Contende
 
     release = scenario.await_call(scenario.unlock("ann"))
 
-    assert {link_of_call(scenario.await_call(call)) for call in waiters} == {link_of_call(release)}
+    assert {chosen_link_number(scenario.await_call(call)) for call in waiters} == {
+        chosen_link_number(release)
+    }
     assert [result_of(call) for call in waiters] == [0, 1]
     server = scenario.cluster.servers[scenario.master]
     assert server.replica.snapshot.value["k"][0] == lock_value("bob")
@@ -126,7 +131,7 @@ def test_later_waiters_do_not_prolong_the_wait(scenario: ContendedLock) -> None:
     second = scenario.lock("cid")
 
     assert LINGER_SECONDS <= scenario.latency_seconds(first) < LINGER_SECONDS * 1.5
-    assert link_of_call(second) == link_of_call(first)
+    assert chosen_link_number(second) == chosen_link_number(first)
 
 
 def test_a_free_lock_is_taken_at_once(scenario: ContendedLock) -> None:
@@ -164,7 +169,7 @@ def test_a_busy_lock_takes_one_link_per_handoff_and_no_sync_messages(
     links = []
 
     for handoff in range(6):
-        links.append(link_of_call(scenario.await_call(scenario.unlock(names[handoff % 3]))))
+        links.append(chosen_link_number(scenario.await_call(scenario.unlock(names[handoff % 3]))))
         if handoff < 5:
             scenario.lock(names[handoff % 3])
         cluster.run_for(LINGER_SECONDS / 2)
@@ -183,7 +188,7 @@ def test_decisions_are_announced_promptly_again_once_the_lock_is_idle(
 
     scenario.cluster.run_for(LINGER_SECONDS / 2)
 
-    assert scenario.cluster.servers[scenario.follower].replica.instance > link_of_call(write)
+    assert scenario.cluster.servers[scenario.follower].replica.instance > chosen_link_number(write)
 
 
 def test_a_waiter_outlives_a_master_that_dies_while_it_lingers(scenario: ContendedLock) -> None:

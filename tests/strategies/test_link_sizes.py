@@ -8,7 +8,7 @@ outbox with the resulting effects. ``paxos.wish`` is the value that a server wan
 from typing import Any
 
 import pytest
-from tests.chain.support import ManualReplica, request
+from tests.chain.support import ManualReplica, make_request_id
 from tests.strategies.support import cluster_with_master, other_uids, result_of
 
 from multipaxos.chain.links import (
@@ -77,7 +77,11 @@ def test_a_forwarded_update_that_fits_no_link_is_not_proposed() -> None:
     server.start()
 
     server.receive(
-        Forward(updates=(Update(request_id=request(), command=("x" * TINY_LINK_BYTES,), since=1),))
+        Forward(
+            updates=(
+                Update(request_id=make_request_id(), command=("x" * TINY_LINK_BYTES,), since=1),
+            )
+        )
     )
 
     assert server.replica.paxos.wish is None
@@ -88,7 +92,7 @@ def test_a_batch_fits_a_link() -> None:
     server.start()
 
     server.replica.propose_updates(
-        [(request(1, f"c{n}"), ("SET", "\0" * 60), None) for n in range(9)]
+        [(make_request_id(1, f"c{n}"), ("SET", "\0" * 60), None) for n in range(9)]
     )
 
     link: Any = server.replica.paxos.wish

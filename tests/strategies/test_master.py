@@ -16,22 +16,22 @@ from functools import partial
 
 import pytest
 from tests.chain.support import (
-    LEGACY_LINK_0,
-    MASTER_B,
+    LINK_0_WITHOUT_SETTINGS,
+    LINK_ELECTING_B,
     ManualReplica,
     events,
-    link_of,
-    request,
-    sent,
+    link_with_updates,
+    make_request_id,
+    sent_messages,
     stored_state,
-    timers,
-    write,
+    timer_changes,
+    write_update,
 )
 from tests.strategies.support import (
-    WITH_MASTER,
-    WITHOUT_MASTER,
+    STRATEGIES_WITH_MASTER,
+    STRATEGIES_WITHOUT_MASTER,
+    chosen_link_number,
     cluster_with_master,
-    link_of_call,
     message_counts,
     other_uids,
     trace_events,
@@ -54,7 +54,7 @@ A1 = ProposalID(1, "A")
 A2 = ProposalID(2, "A")
 B2 = ProposalID(2, "B")
 FIRST_LEASE_TIMER, SECOND_LEASE_TIMER = Timer.LEASE_LEFT, Timer.LEASE_RIGHT
-VALUE = link_of(write("x"))
+VALUE = link_with_updates(write_update("x"))
 OLD_MASTER_LINK_OF_A = NewMaster(uid="A", lease_seconds=2.0, bid="of an earlier life")
 HELD_LEASE_SECONDS = Settings().held_lease_seconds
 
@@ -109,40 +109,40 @@ class Candidate(ManualReplica):
 
 def test_without_a_master_a_server_bids_after_a_random_wait() -> None:
     server = Candidate()
-    wait = timers(server.start_outbox)[Timer.ELECTION]
+    wait = timer_changes(server.start_outbox)[Timer.ELECTION]
     assert wait is not None
     assert 0 <= wait <= server.settings.election_seconds_max
 
     outbox = server.timeout(Timer.ELECTION)
 
-    assert sent(outbox, Prepare) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
+    assert sent_messages(outbox, Prepare) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
     assert server.replica.paxos.wish == server.bid
     assert (server.bid.uid, server.bid.lease_seconds) == ("A", server.settings.lease_seconds)
 
 
 def test_servers_wait_for_different_times() -> None:
-    waits = {timers(Candidate(seed=seed).start_outbox)[Timer.ELECTION] for seed in range(5)}
+    waits = {timer_changes(Candidate(seed=seed).start_outbox)[Timer.ELECTION] for seed in range(5)}
 
     assert len(waits) == 5
 
 
 def test_a_server_does_not_bid_while_another_is_master() -> None:
-    server = Candidate(state=stored_state(snapshot=Snapshot(master=MASTER_B)))
-    assert Timer.ELECTION not in timers(server.start_outbox)
+    server = Candidate(state=stored_state(snapshot=Snapshot(master=LINK_ELECTING_B)))
+    assert Timer.ELECTION not in timer_changes(server.start_outbox)
 
     outbox = server.timeout(Timer.FOREIGN_LEASE)
 
-    assert timers(outbox)[Timer.ELECTION] is not None
+    assert timer_changes(outbox)[Timer.ELECTION] is not None
 
 
 def test_another_servers_election_cancels_the_own_bid() -> None:
     server = Candidate()
     server.timeout(Timer.ELECTION)
 
-    outbox = server.decide(MASTER_B)
+    outbox = server.decide(LINK_ELECTING_B)
     server.timeout(Timer.FOREIGN_LEASE)
 
-    assert timers(outbox)[Timer.ELECTION] is None
+    assert timer_changes(outbox)[Timer.ELECTION] is None
     assert server.replica.paxos.wish is None
 
 
@@ -151,7 +151,7 @@ def test_a_client_goes_first_until_the_election_timer_fires() -> None:
 
     server.write("x")
 
-    assert server.replica.paxos.wish == link_of(write("x"))
+    assert server.replica.paxos.wish == link_with_updates(write_update("x"))
 
 
 def test_a_bid_that_another_value_displaced_is_made_again() -> None:
@@ -184,10 +184,12 @@ def test_a_master_goes_straight_to_accept() -> None:
 
     outbox = server.write("x")
 
-    assert sent(outbox, Prepare) == []
+    assert sent_messages(outbox, Prepare) == []
     # `since` is the link that was in progress when the request was first sent.
-    link = link_of(write("x", since=2))
-    assert sent(outbox, Accept) == [(uid, Accept(proposal_id=A1, value=link)) for uid in "BC"]
+    link = link_with_updates(write_update("x", since=2))
+    assert sent_messages(outbox, Accept) == [
+        (uid, Accept(proposal_id=A1, value=link)) for uid in "BC"
+    ]
     assert outbox.save is not None
     assert outbox.save.state.acceptor == AcceptorState(
         promised_id=A1, accepted_id=A1, accepted_value=link
@@ -204,8 +206,8 @@ def test_a_master_that_promised_something_prepares(promised: ProposalID) -> None
 
     outbox = server.write("x")
 
-    assert sent(outbox, Accept) == []
-    assert sent(outbox, Prepare) == [
+    assert sent_messages(outbox, Accept) == []
+    assert sent_messages(outbox, Prepare) == [
         (uid, Prepare(proposal_id=ProposalID(promised.number + 1, "A"))) for uid in "BC"
     ]
 
@@ -213,7 +215,7 @@ def test_a_master_that_promised_something_prepares(promised: ProposalID) -> None
 def test_a_server_that_is_not_master_runs_phase_1() -> None:
     server = Candidate()
 
-    assert sent(server.write("x"), Accept) == []
+    assert sent_messages(server.write("x"), Accept) == []
 
 
 def test_a_master_whose_number_1_was_refused_goes_on_with_an_ordinary_round() -> None:
@@ -225,10 +227,10 @@ def test_a_master_whose_number_1_was_refused_goes_on_with_an_ordinary_round() ->
 
     outbox = server.timeout(Timer.BACKOFF)
 
-    ((_, prepare), _) = sent(outbox, Prepare)
+    ((_, prepare), _) = sent_messages(outbox, Prepare)
     assert isinstance(prepare, Prepare)
     assert prepare.proposal_id > B2
-    assert sent(outbox, Accept) == []
+    assert sent_messages(outbox, Accept) == []
 
 
 def test_a_master_whose_lease_is_over_may_still_use_number_1() -> None:
@@ -239,7 +241,7 @@ def test_a_master_whose_lease_is_over_may_still_use_number_1() -> None:
     outbox = server.timeout(FIRST_LEASE_TIMER)
 
     assert (server.replica.master, server.replica.lease) == ("A", None)
-    assert sent(outbox, Accept)[0] == ("B", Accept(proposal_id=A1, value=server.bid))
+    assert sent_messages(outbox, Accept)[0] == ("B", Accept(proposal_id=A1, value=server.bid))
 
 
 def test_a_master_elected_before_its_restart_runs_phase_1() -> None:
@@ -248,8 +250,8 @@ def test_a_master_elected_before_its_restart_runs_phase_1() -> None:
 
     outbox = server.write("x")
 
-    assert sent(outbox, Accept) == []
-    assert sent(outbox, Prepare)[0] == ("B", Prepare(proposal_id=A2))
+    assert sent_messages(outbox, Accept) == []
+    assert sent_messages(outbox, Prepare)[0] == ("B", Prepare(proposal_id=A2))
 
 
 def test_number_1_is_used_only_once_in_an_instance() -> None:
@@ -260,7 +262,7 @@ def test_number_1_is_used_only_once_in_an_instance() -> None:
     for uid in "BC":
         server.receive(Nack(acceptor=uid, proposal_id=A1, promised_id=B2), sender=uid)
 
-    assert sent(server.timeout(Timer.BACKOFF), Accept) == []
+    assert sent_messages(server.timeout(Timer.BACKOFF), Accept) == []
 
 
 def test_under_a_master_a_link_takes_one_round_trip() -> None:
@@ -271,7 +273,7 @@ def test_under_a_master_a_link_takes_one_round_trip() -> None:
     call = cluster.submit(master, ("SET", "x"))
     cluster.run_for(0.1)
 
-    assert link_of_call(call) > 0
+    assert chosen_link_number(call) > 0
     counts = message_counts(cluster, since=since)
     # A Sync (position report) announces the decision, unless another request follows.
     assert set(counts) == {"Accept", "Accepted", "Sync"}
@@ -288,13 +290,13 @@ def test_the_lease_timer_starts_when_the_bid_is_sent() -> None:
     after_promise = server.receive_promise()
     elected = server.receive_accepted()
 
-    assert FIRST_LEASE_TIMER not in timers(prepared)
-    assert timers(after_promise)[FIRST_LEASE_TIMER] == pytest.approx(HELD_LEASE_SECONDS)
-    assert sent(after_promise, Accept)[0] == (
+    assert FIRST_LEASE_TIMER not in timer_changes(prepared)
+    assert timer_changes(after_promise)[FIRST_LEASE_TIMER] == pytest.approx(HELD_LEASE_SECONDS)
+    assert sent_messages(after_promise, Accept)[0] == (
         "B",
         Accept(proposal_id=A2, value=server.replica.snapshot.master),
     )
-    assert FIRST_LEASE_TIMER not in timers(elected)
+    assert FIRST_LEASE_TIMER not in timer_changes(elected)
     assert server.replica.lease is FIRST_LEASE_TIMER
     (event,) = events(elected, EventKind.LEASE_BEGAN)
     assert event.text == "is master"
@@ -309,7 +311,7 @@ def test_the_lease_is_held_for_less_than_the_others_respect_it() -> None:
     outbox = server.receive_promise()
 
     assert server.bid.lease_seconds == 10.0
-    assert timers(outbox)[FIRST_LEASE_TIMER] == pytest.approx(10.0 * 0.9 / 1.1)
+    assert timer_changes(outbox)[FIRST_LEASE_TIMER] == pytest.approx(10.0 * 0.9 / 1.1)
 
 
 def test_a_repeated_bid_does_not_restart_the_lease_timer() -> None:
@@ -320,8 +322,8 @@ def test_a_repeated_bid_does_not_restart_the_lease_timer() -> None:
 
     outbox = server.timeout(Timer.RETRANSMIT)
 
-    assert sent(outbox, Accept) != []
-    assert timers(outbox) == {Timer.RETRANSMIT: 1.0}
+    assert sent_messages(outbox, Accept) != []
+    assert timer_changes(outbox) == {Timer.RETRANSMIT: 1.0}
 
 
 def test_a_second_round_does_not_restart_the_lease_timer() -> None:
@@ -336,8 +338,8 @@ def test_a_second_round_does_not_restart_the_lease_timer() -> None:
 
     outbox = server.receive_promise()
 
-    assert sent(outbox, Accept) != []
-    assert not {FIRST_LEASE_TIMER, SECOND_LEASE_TIMER} & set(timers(outbox))
+    assert sent_messages(outbox, Accept) != []
+    assert not {FIRST_LEASE_TIMER, SECOND_LEASE_TIMER} & set(timer_changes(outbox))
 
 
 def test_another_value_does_not_start_the_lease_timer() -> None:
@@ -348,8 +350,8 @@ def test_another_value_does_not_start_the_lease_timer() -> None:
         Promise(acceptor="B", proposal_id=A2, accepted_id=ProposalID(1, "B"), accepted_value=VALUE)
     )
 
-    assert sent(outbox, Accept) != []
-    assert not {FIRST_LEASE_TIMER, SECOND_LEASE_TIMER} & set(timers(outbox))
+    assert sent_messages(outbox, Accept) != []
+    assert not {FIRST_LEASE_TIMER, SECOND_LEASE_TIMER} & set(timer_changes(outbox))
 
 
 def test_a_bid_that_wins_after_its_timer_ran_out_gives_no_lease() -> None:
@@ -380,7 +382,7 @@ def test_a_bid_from_before_a_crash_gives_no_lease() -> None:
     assert after.replica.master == "A"
     assert after.replica.lease is None
     assert events(outbox, EventKind.LEASE_BEGAN) == []
-    assert sent(outbox, Prepare)[0] == ("B", Prepare(proposal_id=A2))
+    assert sent_messages(outbox, Prepare)[0] == ("B", Prepare(proposal_id=A2))
     assert after.replica.paxos.wish == after.bid
 
 
@@ -392,23 +394,23 @@ def test_a_catch_up_gives_no_lease() -> None:
     winning_bid = server.bid
 
     # Install a peer's snapshot, and continue at link 4.
-    server.replica.install(4, LEGACY_LINK_0, Snapshot(master=winning_bid))
+    server.replica.install(4, LINK_0_WITHOUT_SETTINGS, Snapshot(master=winning_bid))
     outbox = server.replica.take_outbox()
 
     assert server.replica.lease is None
-    assert timers(outbox)[FIRST_LEASE_TIMER] is None
+    assert timer_changes(outbox)[FIRST_LEASE_TIMER] is None
     assert server.bid.bid != winning_bid.bid
-    assert timers(server.receive_promise())[FIRST_LEASE_TIMER] is not None
+    assert timer_changes(server.receive_promise())[FIRST_LEASE_TIMER] is not None
 
 
 def test_a_catch_up_that_shows_this_server_as_master_makes_it_bid() -> None:
     server = Candidate()
 
-    server.replica.install(4, LEGACY_LINK_0, Snapshot(master=OLD_MASTER_LINK_OF_A))
+    server.replica.install(4, LINK_0_WITHOUT_SETTINGS, Snapshot(master=OLD_MASTER_LINK_OF_A))
     outbox = server.replica.take_outbox()
 
     assert server.replica.lease is None
-    assert sent(outbox, Prepare)[0] == ("B", Prepare(proposal_id=A2))
+    assert sent_messages(outbox, Prepare)[0] == ("B", Prepare(proposal_id=A2))
     assert server.replica.paxos.wish == server.bid
 
 
@@ -417,9 +419,9 @@ def test_clients_go_first_after_a_catch_up_that_shows_this_server_as_master() ->
     server = Candidate()
     server.timeout(Timer.ELECTION)
     server.receive_promise()
-    server.replica.propose_update(request(1), ("SET", "x"))
+    server.replica.propose_update(make_request_id(1), ("SET", "x"))
 
-    server.replica.install(2, LEGACY_LINK_0, Snapshot(master=server.bid))
+    server.replica.install(2, LINK_0_WITHOUT_SETTINGS, Snapshot(master=server.bid))
 
     assert isinstance(server.replica.paxos.wish, Updates)
     assert server.master.should_bid
@@ -427,27 +429,27 @@ def test_clients_go_first_after_a_catch_up_that_shows_this_server_as_master() ->
 
 def test_winning_an_election_cancels_the_election_timer() -> None:
     server = Candidate()
-    assert Timer.ELECTION in timers(server.start_outbox)
-    server.replica.install(4, LEGACY_LINK_0, Snapshot(master=OLD_MASTER_LINK_OF_A))
+    assert Timer.ELECTION in timer_changes(server.start_outbox)
+    server.replica.install(4, LINK_0_WITHOUT_SETTINGS, Snapshot(master=OLD_MASTER_LINK_OF_A))
     server.replica.take_outbox()
     server.receive_promise()
 
     outbox = server.receive_accepted()
 
     assert server.replica.lease is FIRST_LEASE_TIMER
-    assert timers(outbox)[Timer.ELECTION] is None
+    assert timer_changes(outbox)[Timer.ELECTION] is None
 
 
 def test_a_catch_up_that_shows_another_master_ends_the_own_lease() -> None:
     server = Candidate()
     server.elect()
 
-    server.replica.install(9, LEGACY_LINK_0, Snapshot(master=MASTER_B))
+    server.replica.install(9, LINK_0_WITHOUT_SETTINGS, Snapshot(master=LINK_ELECTING_B))
     outbox = server.replica.take_outbox()
 
     assert server.replica.lease is None
     assert events(outbox, EventKind.LEASE_ENDED) != []
-    assert timers(outbox)[FIRST_LEASE_TIMER] is None
+    assert timer_changes(outbox)[FIRST_LEASE_TIMER] is None
 
 
 def test_a_catch_up_without_a_master_keeps_the_server_bidding() -> None:
@@ -455,10 +457,10 @@ def test_a_catch_up_without_a_master_keeps_the_server_bidding() -> None:
     server.timeout(Timer.ELECTION)
     first = server.bid
 
-    server.replica.install(4, LEGACY_LINK_0, Snapshot())
+    server.replica.install(4, LINK_0_WITHOUT_SETTINGS, Snapshot())
     outbox = server.replica.take_outbox()
 
-    assert sent(outbox, Prepare) != []
+    assert sent_messages(outbox, Prepare) != []
     assert server.bid.bid != first.bid
 
 
@@ -469,7 +471,7 @@ def test_a_displaced_bid_cancels_its_lease_timer() -> None:
 
     outbox = server.decide(VALUE)
 
-    assert timers(outbox)[FIRST_LEASE_TIMER] is None
+    assert timer_changes(outbox)[FIRST_LEASE_TIMER] is None
     assert server.replica.lease is None
 
 
@@ -484,10 +486,10 @@ def test_a_renewal_is_proposed_before_the_lease_ends() -> None:
     after_promise = server.receive_promise()
     elected = server.receive_accepted()
 
-    assert timers(after_promise)[Timer.RENEWAL] == pytest.approx(
+    assert timer_changes(after_promise)[Timer.RENEWAL] == pytest.approx(
         HELD_LEASE_SECONDS - server.settings.renewal_head_start_seconds
     )
-    assert Timer.RENEWAL not in timers(elected)
+    assert Timer.RENEWAL not in timer_changes(elected)
 
 
 def test_asking_for_a_renewal_does_not_extend_the_lease() -> None:
@@ -496,9 +498,9 @@ def test_asking_for_a_renewal_does_not_extend_the_lease() -> None:
 
     outbox = server.timeout(Timer.RENEWAL)
 
-    assert sent(outbox, Accept)[0] == ("B", Accept(proposal_id=A1, value=server.bid))
-    assert timers(outbox)[SECOND_LEASE_TIMER] == pytest.approx(HELD_LEASE_SECONDS)
-    assert FIRST_LEASE_TIMER not in timers(outbox)
+    assert sent_messages(outbox, Accept)[0] == ("B", Accept(proposal_id=A1, value=server.bid))
+    assert timer_changes(outbox)[SECOND_LEASE_TIMER] == pytest.approx(HELD_LEASE_SECONDS)
+    assert FIRST_LEASE_TIMER not in timer_changes(outbox)
     assert server.replica.lease is FIRST_LEASE_TIMER
 
 
@@ -510,8 +512,8 @@ def test_a_renewal_switches_to_the_other_lease_timer() -> None:
     outbox = server.receive_accepted()
 
     assert server.replica.lease is SECOND_LEASE_TIMER
-    assert timers(outbox)[FIRST_LEASE_TIMER] is None
-    assert SECOND_LEASE_TIMER not in timers(outbox)
+    assert timer_changes(outbox)[FIRST_LEASE_TIMER] is None
+    assert SECOND_LEASE_TIMER not in timer_changes(outbox)
     server.timeout(Timer.RENEWAL)
     server.receive_accepted()
     assert server.replica.lease is FIRST_LEASE_TIMER
@@ -527,11 +529,11 @@ def test_a_renewal_goes_before_queued_updates() -> None:
 
     outbox = server.receive_accepted()
 
-    assert sent(outbox, Accept)[0] == ("B", Accept(proposal_id=A1, value=server.bid))
+    assert sent_messages(outbox, Accept)[0] == ("B", Accept(proposal_id=A1, value=server.bid))
     next_outbox = server.receive_accepted()
-    assert sent(next_outbox, Accept)[0] == (
+    assert sent_messages(next_outbox, Accept)[0] == (
         "B",
-        Accept(proposal_id=A1, value=link_of(write("2", client="two", since=2))),
+        Accept(proposal_id=A1, value=link_with_updates(write_update("2", client="two", since=2))),
     )
 
 
@@ -546,13 +548,13 @@ def test_a_renewal_that_comes_due_before_its_lease_was_won_follows_at_once() -> 
 
     assert server.replica.lease is FIRST_LEASE_TIMER
     assert server.bid.bid != first.bid
-    assert timers(outbox)[SECOND_LEASE_TIMER] == pytest.approx(HELD_LEASE_SECONDS)
+    assert timer_changes(outbox)[SECOND_LEASE_TIMER] == pytest.approx(HELD_LEASE_SECONDS)
 
 
 @pytest.mark.no_coverage
 def test_a_master_on_a_slow_network_keeps_its_lease() -> None:
     cluster = SimulatedCluster(
-        strategies=WITH_MASTER,
+        strategies=STRATEGIES_WITH_MASTER,
         founded=True,
         settings=Settings(lease_seconds=2.0, renewal_head_start_seconds=1.0),
         weather=NetworkModel(delay_seconds_min=0.4, delay_seconds_max=0.42),
@@ -570,7 +572,7 @@ def test_a_master_on_a_slow_network_keeps_its_lease() -> None:
 def test_slow_renewals_alternate_with_client_links() -> None:
     """If each renewal is due before the previous renewal is decided, clients could starve."""
     cluster = SimulatedCluster(
-        strategies=WITH_MASTER,
+        strategies=STRATEGIES_WITH_MASTER,
         founded=True,
         weather=NetworkModel(delay_seconds_min=0.3, delay_seconds_max=0.32),
     )
@@ -612,7 +614,7 @@ def test_a_lease_ends_with_its_timer() -> None:
     (event,) = events(outbox, EventKind.LEASE_ENDED)
     assert event.text == "is no longer master"
     assert event.details["lease"] is FIRST_LEASE_TIMER
-    assert sent(outbox, Accept)[0] == ("B", Accept(proposal_id=A1, value=server.bid))
+    assert sent_messages(outbox, Accept)[0] == ("B", Accept(proposal_id=A1, value=server.bid))
 
 
 def test_a_pending_renewal_continues_after_the_lease_ends() -> None:
@@ -623,21 +625,21 @@ def test_a_pending_renewal_continues_after_the_lease_ends() -> None:
 
     outbox = server.receive_accepted()
 
-    assert timers(ended) == {FIRST_LEASE_TIMER: None}
+    assert timer_changes(ended) == {FIRST_LEASE_TIMER: None}
     assert events(ended, EventKind.LEASE_ENDED) != []
     assert server.replica.lease is SECOND_LEASE_TIMER
-    assert sent(outbox, Accept) == []
+    assert sent_messages(outbox, Accept) == []
 
 
 def test_another_master_ends_the_own_lease() -> None:
     server = Candidate()
     server.elect()
 
-    outbox = server.decide(MASTER_B)
+    outbox = server.decide(LINK_ELECTING_B)
 
     assert server.replica.lease is None
-    assert timers(outbox)[FIRST_LEASE_TIMER] is None
-    assert timers(outbox)[Timer.RENEWAL] is None
+    assert timer_changes(outbox)[FIRST_LEASE_TIMER] is None
+    assert timer_changes(outbox)[Timer.RENEWAL] is None
     assert events(outbox, EventKind.LEASE_ENDED) != []
 
 
@@ -652,7 +654,7 @@ def test_ordinary_links_leave_the_lease_alone() -> None:
 
 
 def test_an_unused_lease_timer_changes_nothing() -> None:
-    server = Candidate(state=stored_state(snapshot=Snapshot(master=MASTER_B)))
+    server = Candidate(state=stored_state(snapshot=Snapshot(master=LINK_ELECTING_B)))
 
     assert server.timeout(FIRST_LEASE_TIMER) == Outbox()
 
@@ -660,11 +662,11 @@ def test_an_unused_lease_timer_changes_nothing() -> None:
 def test_a_restarted_master_bids_again() -> None:
     server = Candidate(state=stored_state(snapshot=Snapshot(master=OLD_MASTER_LINK_OF_A)))
     assert server.replica.lease is None
-    assert timers(server.start_outbox)[Timer.ELECTION] is not None
+    assert timer_changes(server.start_outbox)[Timer.ELECTION] is not None
 
     outbox = server.timeout(Timer.ELECTION)
 
-    assert sent(outbox, Prepare)[0] == ("B", Prepare(proposal_id=A2))
+    assert sent_messages(outbox, Prepare)[0] == ("B", Prepare(proposal_id=A2))
     assert server.replica.paxos.wish == server.bid
 
 
@@ -684,7 +686,7 @@ def test_a_master_that_restarts_is_master_again_soon() -> None:
 def test_a_partitioned_masters_lease_ends_before_the_next_lease_begins(seed: int) -> None:
     cluster = SimulatedCluster(
         seed=seed,
-        strategies=WITH_MASTER,
+        strategies=STRATEGIES_WITH_MASTER,
         founded=True,
         rates={"A": 0.99, "B": 1.01, "C": 1.0},  # Clock speeds.
     )
@@ -702,13 +704,13 @@ def test_a_partitioned_masters_lease_ends_before_the_next_lease_begins(seed: int
 
 
 def test_mastership_can_be_switched_on_with_a_value_in_flight() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
     cluster.run_until(lambda: len(trace_events(cluster, "accepted")) > 1, limit_seconds=1.0)
     for uid in cluster.uids:
         cluster.crash(uid)
-    cluster.replica_class = compose(WITH_MASTER)
+    cluster.replica_class = compose(STRATEGIES_WITH_MASTER)
     cluster.start()
 
     cluster.run_for(10.0)
@@ -719,11 +721,11 @@ def test_mastership_can_be_switched_on_with_a_value_in_flight() -> None:
 
 def test_the_next_link_is_a_bid_only_if_the_server_seeks_mastership() -> None:
     server = Candidate()
-    server.replica.queue[request()] = write("x")
+    server.replica.queue[make_request_id()] = write_update("x")
 
     without_bid = server.replica.next_link()
     server.master.should_bid = True
     with_bid = server.replica.next_link()
 
-    assert without_bid == Updates(updates=(write("x"),))
+    assert without_bid == Updates(updates=(write_update("x"),))
     assert isinstance(with_bid, NewMaster)

@@ -12,10 +12,10 @@ for all optimizations of textbook Paxos.
 from dataclasses import replace
 
 import pytest
-from tests.chain.support import write
+from tests.chain.support import write_update
 from tests.strategies.support import (
-    WITH_MASTER,
-    WITHOUT_MASTER,
+    STRATEGIES_WITH_MASTER,
+    STRATEGIES_WITHOUT_MASTER,
     master_of,
     message_counts,
     other_uids,
@@ -31,7 +31,9 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 TEXTBOOK = strategy_names(master=False, without=[SHORTCUTS])
 
 for_all_strategy_sets = pytest.mark.parametrize(
-    "strategies", [TEXTBOOK, WITHOUT_MASTER, WITH_MASTER], ids=["plain", "usual", "master"]
+    "strategies",
+    [TEXTBOOK, STRATEGIES_WITHOUT_MASTER, STRATEGIES_WITH_MASTER],
+    ids=["plain", "usual", "master"],
 )
 
 
@@ -103,13 +105,15 @@ def test_the_requests_of_a_removed_server_are_dropped(
 @pytest.mark.parametrize("command", [("GET",), ("SET", "by a revoked user")])
 def test_the_master_drops_what_a_removed_server_forwards(command: tuple[str, ...]) -> None:
     """The message was in flight during the removal."""
-    cluster = SimulatedCluster("ABCD", strategies=WITH_MASTER, founded=True, audited=True)
+    cluster = SimulatedCluster(
+        "ABCD", strategies=STRATEGIES_WITH_MASTER, founded=True, audited=True
+    )
     cluster.start()
     cluster.run_for(3)
     master = master_of(cluster)
     removed = cluster.servers[other_uids(cluster, master)[0]]
     late = removed.replica.envelope_to(
-        master, Forward(updates=(replace(write(""), command=command),))
+        master, Forward(updates=(replace(write_update(""), command=command),))
     )
     change_members(cluster, "REMOVE", removed.uid, at=master)
     since = cluster.time.now
@@ -123,7 +127,7 @@ def test_the_master_drops_what_a_removed_server_forwards(command: tuple[str, ...
 
 
 def test_a_server_can_ask_for_its_own_removal() -> None:
-    cluster = SimulatedCluster("ABC", strategies=WITH_MASTER, founded=True, audited=True)
+    cluster = SimulatedCluster("ABC", strategies=STRATEGIES_WITH_MASTER, founded=True, audited=True)
     cluster.start()
     cluster.run_for(3)
     follower = other_uids(cluster, master_of(cluster))[0]
@@ -151,7 +155,7 @@ def test_a_removed_server_catches_up_when_it_is_added_again(strategies: tuple[st
 
 def test_a_server_without_state_gets_no_data_before_it_is_added() -> None:
     """The server may be a removed member whose disk was wiped."""
-    cluster = cluster_with_c_removed_while_down(WITHOUT_MASTER)
+    cluster = cluster_with_c_removed_while_down(STRATEGIES_WITHOUT_MASTER)
     cluster.wipe("C")
 
     cluster.start("C")

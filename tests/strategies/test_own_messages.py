@@ -16,7 +16,13 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import pytest
-from tests.chain.support import FIRST_PROPOSAL_OF_B, LEGACY_LINK_0, ManualReplica, refusals, sent
+from tests.chain.support import (
+    FIRST_PROPOSAL_OF_B,
+    LINK_0_WITHOUT_SETTINGS,
+    ManualReplica,
+    refusals,
+    sent_messages,
+)
 from tests.strategies import pre_vote
 from tests.strategies.pre_vote import PreVote, PreVoting, Willing
 
@@ -60,8 +66,8 @@ def test_a_message_goes_to_the_method_of_its_name() -> None:
     server = ManualReplica(compose((PRE_VOTING, "resolution")))  # "resolution" runs Paxos rounds.
     server.start()
 
-    assert [uid for uid, _ in sent(server.write("x"), PreVote)] == ["B", "C"]
-    assert [uid for uid, _ in sent(server.receive(Willing(1)), Prepare)] == ["B", "C"]
+    assert [uid for uid, _ in sent_messages(server.write("x"), PreVote)] == ["B", "C"]
+    assert [uid for uid, _ in sent_messages(server.receive(Willing(1)), Prepare)] == ["B", "C"]
 
 
 @pytest.mark.parametrize("message", [Willing(1), FetchPart(at=9, number=1)], ids=type)
@@ -69,7 +75,7 @@ def test_a_server_without_the_strategy_ignores_the_message(message: Any) -> None
     """``FetchPart`` belongs to the built-in strategy that transfers snapshots in chunks."""
     outbox = ManualReplica().receive(message)
 
-    assert (sent(outbox), outbox.save) == ([], None)
+    assert (sent_messages(outbox), outbox.save) == ([], None)
     assert refusals(outbox) == ["no strategy of this server handles it"]
 
 
@@ -105,7 +111,7 @@ def test_the_wire_format_follows_from_the_fields() -> None:
         (Link | None, Nothing(), "nothing"),  # The no-op link.
         (tuple[tuple[int, Link], ...], ((1, Nothing()),), "[[1, nothing]]"),
         (tuple[int, ...], tuple(range(9)), "[0, 1, 2, 3, 4, 5, ...]"),
-        (DecidedLink, DecidedLink(number=0, link=LEGACY_LINK_0), "link 0"),
+        (DecidedLink, DecidedLink(number=0, link=LINK_0_WITHOUT_SETTINGS), "link 0"),
         (Snapshot, Snapshot(value="x"), '"x"'),
     ],
 )

@@ -13,17 +13,17 @@ is the network model. The founding is link 0 and a bid is a proposal to become o
 import pytest
 from immutables import Map
 from tests.chain.support import (
-    LEGACY_LINK_0,
+    LINK_0_WITHOUT_SETTINGS,
     ManualReplica,
-    link_of,
+    link_with_updates,
     refusals,
-    sent,
+    sent_messages,
     stored_state,
-    timers,
+    timer_changes,
 )
 from tests.strategies.support import (
-    WITH_MASTER,
-    WITHOUT_MASTER,
+    STRATEGIES_WITH_MASTER,
+    STRATEGIES_WITHOUT_MASTER,
     current_link_numbers,
     message_counts,
     message_type,
@@ -50,7 +50,9 @@ MASTER_A = NewMaster(uid="A", lease_seconds=2.0, bid="bid")
 # Client sessions from before link `forgotten_before` may have been evicted.
 SNAPSHOT = Snapshot(value=STATE, sessions=SESSIONS, forgotten_before=3, master=MASTER_A)
 # `since` is the earliest link that could hold the request.
-LINK = link_of(Update(request_id=RequestID("other", 1), command=("SET", "new", "y"), since=9))
+LINK = link_with_updates(
+    Update(request_id=RequestID("other", 1), command=("SET", "new", "y"), since=9)
+)
 
 
 @pytest.fixture(autouse=True)
@@ -75,14 +77,14 @@ def lagging_server() -> ManualReplica:
 
 def sent_chunk(outbox: Outbox) -> SnapshotPart:
     """Return the only message in *outbox*, which must be a chunk."""
-    ((_, chunk),) = sent(outbox)
+    ((_, chunk),) = sent_messages(outbox)
     assert isinstance(chunk, SnapshotPart)
     return chunk
 
 
 def sent_fetch(outbox: Outbox) -> FetchPart:
     """Return the only message in *outbox*, which must request a chunk."""
-    ((_, fetch),) = sent(outbox)
+    ((_, fetch),) = sent_messages(outbox)
     assert isinstance(fetch, FetchPart)
     return fetch
 
@@ -115,14 +117,16 @@ def test_a_small_state_is_sent_whole() -> None:
 
     outbox = up_to_date_server(small).receive(Sync(votes_from=0), instance=1)
 
-    assert sent(outbox) == [("B", CatchUp(founding=LEGACY_LINK_0, snapshot=small))]
+    assert sent_messages(outbox) == [
+        ("B", CatchUp(founding=LINK_0_WITHOUT_SETTINGS, snapshot=small))
+    ]
 
 
 @pytest.mark.parametrize("value", ["x" * 10_000, Map({"key": "x" * 10_000}), ("x" * 10_000,)])
 def test_a_state_without_several_entries_is_sent_whole(value: object) -> None:
     outbox = up_to_date_server(Snapshot(value=value)).receive(Sync(votes_from=0), instance=1)
 
-    assert [type(message) for _, message in sent(outbox)] == [CatchUp]
+    assert [type(message) for _, message in sent_messages(outbox)] == [CatchUp]
 
 
 def test_chunk_0_holds_everything_but_the_entries() -> None:
@@ -133,9 +137,9 @@ def test_chunk_0_holds_everything_but_the_entries() -> None:
     header = Snapshot(value=Map(), sessions=SESSIONS, forgotten_before=3, master=MASTER_A)
     # `at` is the link at which the snapshot was taken. Sending chunk 0 is called an offer.
     assert sent_chunk(outbox) == SnapshotPart(
-        founding=LEGACY_LINK_0, at=9, number=0, is_last=False, snapshot=header
+        founding=LINK_0_WITHOUT_SETTINGS, at=9, number=0, is_last=False, snapshot=header
     )
-    assert timers(outbox) == {
+    assert timer_changes(outbox) == {
         Timer.PINNED: parts.PIN_RETRANSMIT_INTERVALS * 1.0,
         parts.OFFER_TIMER: 1.0,
     }
@@ -177,7 +181,9 @@ def test_a_chunk_beyond_the_last_is_not_sent() -> None:
     sender = up_to_date_server()
     first_chunk(sender)
 
-    assert sent(sender.receive(FetchPart(at=9, number=1_000), sender="C", instance=1)) == []
+    assert (
+        sent_messages(sender.receive(FetchPart(at=9, number=1_000), sender="C", instance=1)) == []
+    )
 
 
 def test_the_outgoing_snapshot_does_not_change() -> None:
@@ -200,13 +206,15 @@ def test_links_after_the_snapshot_are_kept_for_its_receiver(
     first = first_chunk(sender)
     for n in range(5):
         sender.decide(
-            link_of(Update(request_id=RequestID("c", n), command=("SET", "n", str(n)), since=9))
+            link_with_updates(
+                Update(request_id=RequestID("c", n), command=("SET", "n", str(n)), since=9)
+            )
         )
     complete_transfer(sender, receiver, first)
 
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=9)
 
-    ((_, reply),) = sent(outbox)
+    ((_, reply),) = sent_messages(outbox)
     assert isinstance(reply, Decided)
     assert [link.number for link in reply.links] == [9, 10, 11, 12, 13]
 
@@ -228,11 +236,11 @@ def test_a_snapshot_is_released_without_progress() -> None:
     first_chunk(sender)
     fetch = FetchPart(at=9, number=1)
 
-    assert Timer.PINNED in timers(sender.receive(fetch, sender="C", instance=1))
+    assert Timer.PINNED in timer_changes(sender.receive(fetch, sender="C", instance=1))
     for _ in range(3):
         for retry in (fetch, Sync(votes_from=0)):
-            assert Timer.PINNED not in timers(sender.receive(retry, sender="C", instance=1))
-    assert Timer.PINNED in timers(sender.receive(fetch, sender="B", instance=1))
+            assert Timer.PINNED not in timer_changes(sender.receive(retry, sender="C", instance=1))
+    assert Timer.PINNED in timer_changes(sender.receive(fetch, sender="B", instance=1))
     sender.decide(LINK)
     sender.timeout(Timer.PINNED)
 
@@ -246,7 +254,7 @@ def test_a_server_that_ignores_the_first_chunk_gets_the_whole_state() -> None:
         first_chunk(sender)
         sender.timeout(Timer.PINNED)
 
-    ((_, reply),) = sent(sender.receive(Sync(votes_from=0), sender="C", instance=1))
+    ((_, reply),) = sent_messages(sender.receive(Sync(votes_from=0), sender="C", instance=1))
 
     assert isinstance(reply, CatchUp)
     assert first_chunk(sender).number == 0
@@ -285,7 +293,7 @@ def test_two_receivers_share_one_snapshot() -> None:
 def test_a_receiver_beyond_the_snapshot_gets_a_newer_one() -> None:
     sender = up_to_date_server()
     first_chunk(sender)
-    sender.replica.install(20, LEGACY_LINK_0, SNAPSHOT)
+    sender.replica.install(20, LINK_0_WITHOUT_SETTINGS, SNAPSHOT)
     sender.replica.take_outbox()
 
     assert sent_chunk(sender.receive(Sync(votes_from=0), sender="B", instance=15)).at == 20
@@ -300,8 +308,8 @@ def test_chunks_are_requested_one_by_one() -> None:
 
     outbox = receiver.receive(first_chunk(sender), sender="A", instance=9)
 
-    assert sent(outbox) == [("A", FetchPart(at=9, number=1))]
-    assert timers(outbox) == {Timer.PART: 1.0}
+    assert sent_messages(outbox) == [("A", FetchPart(at=9, number=1))]
+    assert timer_changes(outbox) == {Timer.PART: 1.0}
 
 
 def test_all_chunks_make_a_snapshot() -> None:
@@ -312,7 +320,7 @@ def test_all_chunks_make_a_snapshot() -> None:
 
     assert receiver.state == stored_state("C", instance=9, snapshot=SNAPSHOT)
     assert outbox.save is not None
-    assert timers(outbox)[Timer.PART] is None
+    assert timer_changes(outbox)[Timer.PART] is None
 
 
 def test_a_partial_snapshot_is_not_installed() -> None:
@@ -336,7 +344,7 @@ def test_the_later_links_are_requested_after_the_last_part() -> None:
 
     outbox = complete_transfer(sender, receiver, first)
 
-    assert sent(outbox) == [("A", Sync(votes_from=0))]
+    assert sent_messages(outbox) == [("A", Sync(votes_from=0))]
     assert outbox.send[0].instance == 9
 
 
@@ -350,8 +358,8 @@ def test_a_missing_chunk_is_requested_again() -> None:
 
     outbox = receiver.timeout(Timer.PART)
 
-    assert sent(outbox) == [("A", second)]
-    assert timers(outbox) == {Timer.PART: 1.0}
+    assert sent_messages(outbox) == [("A", second)]
+    assert timer_changes(outbox) == {Timer.PART: 1.0}
 
 
 def test_a_duplicate_chunk_counts_once() -> None:
@@ -375,7 +383,7 @@ def test_the_receiver_gives_up_on_a_silent_sender() -> None:
         assert sent_fetch(receiver.timeout(Timer.PART)).number == 1
     outbox = receiver.timeout(Timer.PART)
 
-    assert [message for _, message in sent(outbox)] == [Sync(votes_from=0)]
+    assert [message for _, message in sent_messages(outbox)] == [Sync(votes_from=0)]
 
 
 def test_a_restarted_sender_restarts_the_transfer() -> None:
@@ -419,8 +427,8 @@ def test_a_transfer_ends_when_the_receiver_passes_its_link() -> None:
         sent_chunk(sender.receive(request, instance=1)), sender="A", instance=9
     )
 
-    assert sent(outbox) == []
-    assert sent(receiver.timeout(Timer.PART)) == []
+    assert sent_messages(outbox) == []
+    assert sent_messages(receiver.timeout(Timer.PART)) == []
     assert receiver.state.instance == 10
 
 
@@ -439,7 +447,7 @@ def test_an_implausible_chunk_is_refused(entries: object) -> None:
 
     def receive(number: int, value: object) -> Outbox:
         chunk = SnapshotPart(
-            founding=LEGACY_LINK_0,
+            founding=LINK_0_WITHOUT_SETTINGS,
             at=9,
             number=number,
             is_last=False,
@@ -475,7 +483,7 @@ def test_chunks_pass_the_same_checks_as_a_catch_up() -> None:
         chunk = sent_chunk(sender.receive(sent_fetch(outbox), sender="C", instance=1))
 
     assert refusals(outbox) == ["it reports a different link 0"]
-    assert sent(outbox) == [], "all of it would come again, and be refused again"
+    assert sent_messages(outbox) == [], "all of it would come again, and be refused again"
     assert receiver.state == stored_state("C")
 
 
@@ -490,7 +498,7 @@ def cluster_with_lagging_c(
         seed=seed,
         founded=True,
         machine=Dictionary(),
-        strategies=WITH_MASTER if master else WITHOUT_MASTER,
+        strategies=STRATEGIES_WITH_MASTER if master else STRATEGIES_WITHOUT_MASTER,
         weather=network_model,
     )
     cluster.start()
@@ -625,7 +633,7 @@ def test_a_request_from_a_server_that_is_not_behind_is_ignored() -> None:
 
     outbox = sender.receive(FetchPart(at=9, number=1), sender="C", instance=9)
 
-    assert sent(outbox) == []
+    assert sent_messages(outbox) == []
 
 
 def test_a_late_chunk_begins_no_transfer() -> None:
@@ -638,7 +646,7 @@ def test_a_late_chunk_begins_no_transfer() -> None:
 
     outbox = new_receiver.receive(later, sender="A", instance=9)
 
-    assert sent(outbox) == []
+    assert sent_messages(outbox) == []
     assert new_receiver.replica.instance == 1
 
 
@@ -667,7 +675,7 @@ def test_a_slow_receiver_gets_the_snapshot_in_the_end() -> None:
         request = receiver.receive(sent_chunk(outbox), sender="A", instance=sender.replica.instance)
         if sent_chunk(outbox).is_last:
             break
-        if (timers(outbox)[Timer.PINNED] or 0) < 40:
+        if (timer_changes(outbox)[Timer.PINNED] or 0) < 40:
             sender.timeout(Timer.PINNED)
         fetch = sent_fetch(request if request.send else receiver.timeout(Timer.PART))
         outbox = sender.receive(fetch, sender="C", instance=1)
@@ -703,11 +711,11 @@ def test_longer_timeouts_are_bounded_and_reset_after_a_transfer() -> None:
     for _ in range(5):
         sender.timeout(Timer.PINNED)
         late = sender.receive(FetchPart(at=9, number=1), sender="C", instance=1)
-        pin_seconds.append(timers(late)[Timer.PINNED])
+        pin_seconds.append(timer_changes(late)[Timer.PINNED])
     complete_transfer(sender, lagging_server(), first)
 
     assert pin_seconds == [30, 60, 120, 240, 240]
-    assert timers(sender.receive(Sync(votes_from=0), instance=1))[Timer.PINNED] == 15
+    assert timer_changes(sender.receive(Sync(votes_from=0), instance=1))[Timer.PINNED] == 15
 
 
 def test_a_server_without_chunks_catches_up_in_an_idle_cluster() -> None:
@@ -718,16 +726,16 @@ def test_a_server_without_chunks_catches_up_in_an_idle_cluster() -> None:
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=1)
 
     for _ in range(parts.OFFERS_MAX):
-        assert timers(outbox)[parts.OFFER_TIMER] == 1.0
+        assert timer_changes(outbox)[parts.OFFER_TIMER] == 1.0
         sync = Sync(votes_from=0)
-        assert sent(sender.timeout(parts.OFFER_TIMER)) == [("C", sync)]
-        assert sent(textbook.receive(sync, sender="A", instance=9)) == [("A", sync)]
+        assert sent_messages(sender.timeout(parts.OFFER_TIMER)) == [("C", sync)]
+        assert sent_messages(textbook.receive(sync, sender="A", instance=9)) == [("A", sync)]
         outbox = sender.receive(sync, sender="C", instance=1)
         textbook.timeout(Timer.CATCH_UP)
     textbook.receive(outbox.send[0].message, sender="A", instance=9)
 
     assert textbook.state.snapshot == SNAPSHOT
-    assert sent(sender.timeout(parts.OFFER_TIMER)) == []
+    assert sent_messages(sender.timeout(parts.OFFER_TIMER)) == []
 
 
 def test_a_non_member_is_also_reminded_to_catch_up() -> None:
@@ -735,7 +743,7 @@ def test_a_non_member_is_also_reminded_to_catch_up() -> None:
     sender = up_to_date_server()
     sender.receive(Sync(votes_from=0), sender="D", instance=1)
 
-    assert sent(sender.timeout(parts.OFFER_TIMER)) == [("D", Sync(votes_from=0))]
+    assert sent_messages(sender.timeout(parts.OFFER_TIMER)) == [("D", Sync(votes_from=0))]
 
 
 # ------------------------------------------------------------------------------- very large states
@@ -757,12 +765,12 @@ def test_a_very_large_state_is_split_in_steps_and_in_the_same_order(
         outbox = sender.receive(FetchPart(at=9, number=chunk.number + 1), sender="C", instance=1)
         steps.append(1)
         while not outbox.send:
-            assert timers(outbox).keys() == {parts.CHUNKING_TIMER, Timer.PINNED}
+            assert timer_changes(outbox).keys() == {parts.CHUNKING_TIMER, Timer.PINNED}
             outbox = sender.timeout(parts.CHUNKING_TIMER)
             steps[-1] += 1
         chunk = sent_chunk(outbox)
         chunks.append(dict(chunk.snapshot.value))
-        assert sent(sender.timeout(parts.CHUNKING_TIMER)) == []
+        assert sent_messages(sender.timeout(parts.CHUNKING_TIMER)) == []
 
     keys = sorted(state, key=lambda key: (key[-2:], key))
     assert chunks == [{key: state[key] for key in keys[n : n + 4]} for n in range(0, 42, 4)]
@@ -799,7 +807,9 @@ def test_a_receiver_reuses_exactly_the_entries_that_did_not_change() -> None:
 
 
 def test_an_unchanged_entry_that_comes_twice_is_refused() -> None:
-    incoming = transfer.IncomingSnapshot(9, "A", LEGACY_LINK_0, Snapshot(value=Map()), STATE)
+    incoming = transfer.IncomingSnapshot(
+        9, "A", LINK_0_WITHOUT_SETTINGS, Snapshot(value=Map()), STATE
+    )
 
     assert [incoming.add(STATE), incoming.add(STATE)] == [True, False]
 
@@ -815,7 +825,7 @@ def test_a_larger_state_keeps_more_links(
 
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=9)
 
-    assert [type(message) for _, message in sent(outbox)] == [reply_type]
+    assert [type(message) for _, message in sent_messages(outbox)] == [reply_type]
 
 
 @pytest.mark.parametrize("keys, is_kept", [(["x" * 500], True), (["x"] * 500, False)])
@@ -825,11 +835,13 @@ def test_many_short_arguments_count_for_the_memory_that_they_take(
     """If only characters counted, the retained links of a bulk load would take 100 MB."""
     monkeypatch.setattr(replay, "KEPT_CHARACTERS_MAX", 1000)
     sender = up_to_date_server()
-    sender.decide(link_of(Update(request_id=RequestID("c", 1), command=("DEL", *keys), since=9)))
+    sender.decide(
+        link_with_updates(Update(request_id=RequestID("c", 1), command=("DEL", *keys), since=9))
+    )
 
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=9)
 
-    assert ([type(message) for _, message in sent(outbox)] == [Decided]) is is_kept
+    assert ([type(message) for _, message in sent_messages(outbox)] == [Decided]) is is_kept
 
 
 def test_a_link_too_large_to_keep_does_not_stop_a_sender(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -838,7 +850,7 @@ def test_a_link_too_large_to_keep_does_not_stop_a_sender(monkeypatch: pytest.Mon
     first_chunk(sender)
     command = ("SET", "long", "x" * 10_000)
 
-    sender.decide(link_of(Update(request_id=RequestID("c", 1), command=command, since=9)))
+    sender.decide(link_with_updates(Update(request_id=RequestID("c", 1), command=command, since=9)))
 
     assert sender.replica.instance == 10
 
@@ -858,7 +870,9 @@ def test_a_chunk_ends_with_the_entry_that_fills_it(part_characters: int, keys: l
 
 def test_an_unchanged_entry_with_an_expiry_is_kept_only_once() -> None:
     old, sent_again = (Map(key=("x", expiry_time)) for expiry_time in (5, 5))
-    incoming = transfer.IncomingSnapshot(9, "A", LEGACY_LINK_0, Snapshot(value=Map()), old)
+    incoming = transfer.IncomingSnapshot(
+        9, "A", LINK_0_WITHOUT_SETTINGS, Snapshot(value=Map()), old
+    )
 
     incoming.add(sent_again)
 

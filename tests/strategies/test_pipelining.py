@@ -23,18 +23,18 @@ from typing import Any
 import pytest
 from tests.chain.support import (
     CLUSTER_CONFIG,
-    MASTER_B,
+    LINK_ELECTING_B,
     ManualReplica,
-    link_of,
+    link_with_updates,
+    make_request_id,
     refusals,
-    request,
-    sent,
+    sent_messages,
     stored_state,
-    write,
+    write_update,
 )
 from tests.strategies.support import (
-    WITH_MASTER,
-    link_of_call,
+    STRATEGIES_WITH_MASTER,
+    chosen_link_number,
     master_of,
     message_counts,
     other_uids,
@@ -69,9 +69,9 @@ ROUND_TRIP_SECONDS = 0.04
 
 B1 = ProposalID(1, "B")
 C2 = ProposalID(2, "C")
-X = replace(link_of(write("x", client="x")), tag="x")
-Y = replace(link_of(write("y", client="y")), tag="y")
-LED_BY_B = Snapshot(master=MASTER_B, charter=CLUSTER_CONFIG)
+X = replace(link_with_updates(write_update("x", client="x")), tag="x")
+Y = replace(link_with_updates(write_update("y", client="y")), tag="y")
+LED_BY_B = Snapshot(master=LINK_ELECTING_B, charter=CLUSTER_CONFIG)
 Y_AFTER_X = AcceptEarly(link=2, after="x", value=Y, members_since=0)
 EARLY_VOTE = EarlyVote(link=2, after="x", proposal_id=B1, value=Y)
 
@@ -88,7 +88,7 @@ def follower(*strategies: str, early_votes: tuple[EarlyVote, ...] = ()) -> Manua
 
 def value_reported_in_promise(server: ManualReplica) -> object:
     """Return the accepted value that *server* reports to a competing proposer."""
-    ((_, promise),) = sent(server.receive(Prepare(proposal_id=C2), sender="C"), Promise)
+    ((_, promise),) = sent_messages(server.receive(Prepare(proposal_id=C2), sender="C"), Promise)
     assert isinstance(promise, Promise)
     return promise.accepted_value
 
@@ -105,7 +105,7 @@ def test_an_early_vote_is_saved_before_it_is_sent_and_promises_nothing_yet() -> 
         (EARLY_VOTE,),
         AcceptorState(),
     )
-    assert sent(first) == sent(again) == [("B", AcceptedEarly(link=2, tag="y"))]
+    assert sent_messages(first) == sent_messages(again) == [("B", AcceptedEarly(link=2, tag="y"))]
     assert again.save is None
 
 
@@ -138,7 +138,7 @@ def test_an_early_vote_that_took_effect_starts_the_takeover_timer() -> None:
     server = follower(early_votes=(EARLY_VOTE,))
     assert server.decide(X, proposal_id=B1).timers[Timer.TAKEOVER]
 
-    assert sent(server.timeout(Timer.TAKEOVER), Prepare)
+    assert sent_messages(server.timeout(Timer.TAKEOVER), Prepare)
 
 
 def test_a_late_request_is_an_ordinary_accept_if_its_condition_holds() -> None:
@@ -152,12 +152,12 @@ def test_a_late_request_is_an_ordinary_accept_if_its_condition_holds() -> None:
         server.receive(Y_AFTER_X, instance=1) for server in servers
     )
 
-    assert ("B", Accepted(acceptor="A", proposal_id=B1, value=Y)) in sent(condition_true)
-    assert (sent(condition_false), refusals(condition_false)) == (
+    assert ("B", Accepted(acceptor="A", proposal_id=B1, value=Y)) in sent_messages(condition_true)
+    assert (sent_messages(condition_false), refusals(condition_false)) == (
         [],
         ["link 1 does not match the vote's condition"],
     )
-    assert sent(preempted) == [("B", Nack(acceptor="A", proposal_id=B1, promised_id=C2))]
+    assert sent_messages(preempted) == [("B", Nack(acceptor="A", proposal_id=B1, promised_id=C2))]
 
 
 @pytest.mark.parametrize("beyond, votes", [(0, 1), (1, 0)])
@@ -167,7 +167,7 @@ def test_a_server_votes_early_up_to_two_windows_ahead(beyond: int, votes: int) -
 
     outbox = server.receive(replace(Y_AFTER_X, link=1 + 2 * WINDOW_LINKS_MAX + beyond))
 
-    assert len(sent(outbox, AcceptedEarly)) == votes
+    assert len(sent_messages(outbox, AcceptedEarly)) == votes
 
 
 @pytest.mark.parametrize(
@@ -186,7 +186,7 @@ def test_ineligible_early_requests_get_no_vote(request_: AcceptEarly, sender: Pe
     outbox = server.receive(request_, sender=sender, instance=2)
 
     assert len(refusals(outbox)) == 1
-    assert (sent(outbox, AcceptedEarly), server.state.early_votes) == ([], ())
+    assert (sent_messages(outbox, AcceptedEarly), server.state.early_votes) == ([], ())
 
 
 @pytest.mark.parametrize("wrong", [{"after": ""}, {"after": "a b"}, {"value": Nothing()}])
@@ -213,7 +213,7 @@ def wan_cluster(
 ) -> tuple[SimulatedCluster, PeerID]:
     """Return a cluster with a *round_trip* in seconds, and its master A, which has sent probes."""
     delay = round_trip / 2
-    arguments.setdefault("strategies", WITH_MASTER)
+    arguments.setdefault("strategies", STRATEGIES_WITH_MASTER)
     arguments.setdefault("weather", NetworkModel(delay_seconds_min=delay, delay_seconds_max=delay))
     cluster = SimulatedCluster(
         tuple(servers),
@@ -336,7 +336,7 @@ def test_updates_are_batched_while_links_take_much_longer_than_a_round_trip() ->
     quick = submit_increments(cluster, master, 30)
     cluster.run_for(1)
 
-    assert len(set(map(link_of_call, batched))) <= 4
+    assert len(set(map(chosen_link_number, batched))) <= 4
     assert max_latency(quick) < 1.1 * ROUND_TRIP_SECONDS
 
 
@@ -496,7 +496,7 @@ def test_a_read_is_made_again_if_its_event_also_renews_the_lease() -> None:
     vote = Accepted(acceptor="B", proposal_id=ProposalID(1, master), value=replica.paxos.wish)
     header: dict[str, Any] = {"cluster": "", "sender": "B", "receiver": master}
 
-    replica.propose_update(request(), ("GET", "k"))
+    replica.propose_update(make_request_id(), ("GET", "k"))
     replica.receive(
         Envelope(**header, chain_id=replica.chain_id, instance=replica.instance, message=vote)
     )
@@ -519,13 +519,13 @@ def test_votes_that_overtake_each_other_count_when_their_link_is_reached() -> No
 
 def test_a_window_without_probes_is_always_open() -> None:
     """The model checker runs pipelining in this mode."""
-    always_pipelining = type("Always", (compose(WITH_MASTER),), {"sends_probes": False})
+    always_pipelining = type("Always", (compose(STRATEGIES_WITH_MASTER),), {"sends_probes": False})
     cluster, master = wan_cluster(replica_class=always_pipelining)
 
     calls = submit_increments(cluster, master, 5, interval_seconds=0)
     cluster.run_for(1.01 * ROUND_TRIP_SECONDS)
 
-    assert len(set(map(link_of_call, calls))) == 5
+    assert len(set(map(chosen_link_number, calls))) == 5
 
 
 def test_a_window_that_was_lost_is_sent_again_as_a_whole() -> None:
@@ -584,7 +584,7 @@ def test_links_outgrow_a_datagram_only_if_tcp_gets_up_to_speed_in_time(
     calls = [cluster.submit(master, ("SET", str(number), "v" * 4096)) for number in range(100)]
     cluster.run_for(1.5 * round_trip)
 
-    assert (max(Counter(map(link_of_call, calls)).values()) > 15) == grows
+    assert (max(Counter(map(chosen_link_number, calls)).values()) > 15) == grows
 
 
 def test_writes_that_a_dead_master_acknowledged_survive_in_early_votes() -> None:
@@ -682,7 +682,9 @@ def test_nothing_is_in_flight_beside_a_change_of_members() -> None:
     after = submit_increments(cluster, master, 5)
     cluster.run_for(1)
 
-    assert link_of_call(before[-1]) < link_of_call(change) < link_of_call(after[0])
+    assert (
+        chosen_link_number(before[-1]) < chosen_link_number(change) < chosen_link_number(after[0])
+    )
     assert max_latency(after[:1]) > 1.5 * ROUND_TRIP_SECONDS
     assert cluster.servers[master].replica.voters == ("A", "B")
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from tests.simulation.machines import Bids
-from tests.strategies.support import WITH_MASTER, master_of, other_uids, result_of
+from tests.strategies.support import STRATEGIES_WITH_MASTER, master_of, other_uids, result_of
 
 from multipaxos.chain import evaluation
 from multipaxos.chain.ledger import LinkEffect, apply_link
@@ -28,7 +28,9 @@ DELAY_SECONDS = 0.0002
 def lan_cluster(machine: StateMachine) -> tuple[SimulatedCluster, str]:
     """Return three servers on a fast network, and their master."""
     lan = NetworkModel(delay_seconds_min=DELAY_SECONDS, delay_seconds_max=DELAY_SECONDS)
-    cluster = SimulatedCluster(strategies=WITH_MASTER, founded=True, machine=machine, weather=lan)
+    cluster = SimulatedCluster(
+        strategies=STRATEGIES_WITH_MASTER, founded=True, machine=machine, weather=lan
+    )
     cluster.start()
     cluster.run_for(2)
     return cluster, master_of(cluster)

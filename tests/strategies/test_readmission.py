@@ -9,7 +9,7 @@ a different chain.
 """
 
 import pytest
-from tests.strategies.support import WITH_MASTER, WITHOUT_MASTER
+from tests.strategies.support import STRATEGIES_WITH_MASTER, STRATEGIES_WITHOUT_MASTER
 
 from multipaxos.chain.links import Chosen
 from multipaxos.chain.messages import Envelope, OtherChain, Sync
@@ -22,9 +22,9 @@ from multipaxos.strategies.comparison import differing_peers
 
 def cluster_with_candidates(uids: str) -> SimulatedCluster:
     """Return a running cluster in which only *uids* seek mastership."""
-    replica_specs = {uid: ReplicaSpec(compose(WITH_MASTER), Settings()) for uid in uids}
+    replica_specs = {uid: ReplicaSpec(compose(STRATEGIES_WITH_MASTER), Settings()) for uid in uids}
     cluster = SimulatedCluster(
-        founded=True, strategies=WITHOUT_MASTER, equipment=replica_specs, traced=False
+        founded=True, strategies=STRATEGIES_WITHOUT_MASTER, equipment=replica_specs, traced=False
     )
     cluster.start()
     cluster.run_for(1.5)

@@ -12,17 +12,17 @@ link that can contain it. ``paxos.wish`` is the value that a server wants to pro
 
 import pytest
 from tests.chain.support import (
-    MASTER_B,
+    LINK_ELECTING_B,
     ManualReplica,
-    link_of,
-    read,
-    request,
+    link_with_updates,
+    make_request_id,
+    read_update,
     stored_state,
-    write,
+    write_update,
 )
 from tests.strategies.support import (
+    chosen_link_number,
     cluster_with_master,
-    link_of_call,
     message_counts,
     other_uids,
     result_of,
@@ -56,7 +56,7 @@ def server_with_lease(**arguments: object) -> ManualReplica:
 def local_read(number: int = 1, *, origin: str = "A", since: int = 5, link: int = 4) -> LocalRead:
     """Return the expected local read: the value x, as of *link*."""
     return LocalRead(
-        update=read(number, since=since),
+        update=read_update(number, since=since),
         origin=origin,
         outcome=Chosen(link=link, result="x"),
         lease=LEASE_TIMER,
@@ -81,7 +81,7 @@ def test_without_a_lease_a_read_goes_through_the_chain() -> None:
     outbox = server.read()
 
     assert outbox.reads == ()
-    assert server.replica.paxos.wish == link_of(read())
+    assert server.replica.paxos.wish == link_with_updates(read_update())
 
 
 def test_a_write_goes_through_the_chain_under_a_lease_too() -> None:
@@ -90,14 +90,14 @@ def test_a_write_goes_through_the_chain_under_a_lease_too() -> None:
     outbox = server.write("y")
 
     assert outbox.reads == ()
-    assert server.replica.paxos.wish == link_of(write("y", since=5))
+    assert server.replica.paxos.wish == link_with_updates(write_update("y", since=5))
 
 
 @pytest.mark.parametrize(
     "message",
     [
         Prepare(proposal_id=ProposalID(2, "B")),
-        Accept(proposal_id=ProposalID(2, "B"), value=link_of(write("y"))),
+        Accept(proposal_id=ProposalID(2, "B"), value=link_with_updates(write_update("y"))),
     ],
     ids=type,
 )
@@ -107,7 +107,7 @@ def test_a_read_waits_for_the_link_in_flight(message: Prepare | Accept) -> None:
     server.receive(message)
 
     waiting = server.read()
-    released = server.decide(link_of(write("y")))
+    released = server.decide(link_with_updates(write_update("y")))
 
     assert waiting.reads == ()
     assert [r.outcome for r in released.reads] == [Chosen(link=5, result="y")]
@@ -119,10 +119,13 @@ def test_each_waiting_read_is_answered_once() -> None:
     server.read(1)
     server.read(2)
 
-    first = server.decide(link_of(write("y")))
-    second = server.decide(link_of(write("z", 2)))
+    first = server.decide(link_with_updates(write_update("y")))
+    second = server.decide(link_with_updates(write_update("z", 2)))
 
-    assert [r.update.request_id for r in first.reads] == [read(1).request_id, read(2).request_id]
+    assert [r.update.request_id for r in first.reads] == [
+        read_update(1).request_id,
+        read_update(2).request_id,
+    ]
     assert second.reads == ()
 
 
@@ -136,7 +139,7 @@ def test_after_a_restart_a_link_that_was_in_flight_is_waited_for() -> None:
 def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
     server = server_with_lease()
 
-    outbox = server.receive(Forward(updates=(read(),)), sender="C")
+    outbox = server.receive(Forward(updates=(read_update(),)), sender="C")
 
     assert outbox.reads == (local_read(origin="C", since=1),)
 
@@ -171,23 +174,23 @@ def test_waiting_reads_are_requeued_when_the_lease_expires() -> None:
     outbox = server.timeout(LEASE_TIMER)
 
     assert outbox.reads == ()
-    assert list(server.replica.queue) == [request(1, "writer"), read().request_id]
+    assert list(server.replica.queue) == [make_request_id(1, "writer"), read_update().request_id]
 
 
 def test_waiting_reads_are_requeued_when_another_is_elected() -> None:
     server = master_with_pending_read()
 
-    outbox = server.decide(MASTER_B)
+    outbox = server.decide(LINK_ELECTING_B)
 
     assert outbox.reads == ()
-    assert read().request_id in server.replica.queue
+    assert read_update().request_id in server.replica.queue
 
 
 def test_waiting_reads_are_answered_under_a_renewed_lease() -> None:
     server = master_with_pending_read()
     assert isinstance(server.replica, LocalReads)
     server.timeout(Timer.RENEWAL)
-    server.decide(link_of(write("x", 1, "writer", since=2)))
+    server.decide(link_with_updates(write_update("x", 1, "writer", since=2)))
 
     waiting = server.read(2)
     renewal = server.replica.paxos.wish
@@ -212,8 +215,8 @@ def test_a_read_that_is_forwarded_again_waits_once() -> None:
     server = master_with_pending_read()
     assert isinstance(server.replica, LocalReads)
 
-    server.receive(Forward(updates=(read(7),)), sender="B")
-    server.receive(Forward(updates=(read(7),)), sender="B")
+    server.receive(Forward(updates=(read_update(7),)), sender="B")
+    server.receive(Forward(updates=(read_update(7),)), sender="B")
 
     assert len(server.replica.pending_reads) == 2
 
@@ -222,7 +225,7 @@ def test_a_read_that_missed_its_lease_goes_through_the_chain() -> None:
     """A later lease does not help: the first result may be stale, and the read may be slow."""
     server = server_with_lease()
     (first,) = server.read().reads
-    server.decide(link_of(write("y")))
+    server.decide(link_with_updates(write_update("y")))
 
     outbox = server.retry_read(first)
 
@@ -235,7 +238,7 @@ def test_a_retried_read_of_another_server_is_answered_by_its_link() -> None:
 
     outbox = server.decide(server.replica.paxos.wish)
 
-    assert (outbox.learned, outbox.answers) == ((link_of(local_read().update),), ())
+    assert (outbox.learned, outbox.answers) == ((link_with_updates(local_read().update),), ())
 
 
 def master_with_pending_read() -> ManualReplica:
@@ -302,7 +305,7 @@ def test_a_master_paused_between_reading_and_answering_does_not_answer() -> None
     cluster.run_for(10.0)
 
     assert result_of(call) == "new"
-    assert link_of_call(newer[0]) <= link_of_call(call)
+    assert chosen_link_number(newer[0]) <= chosen_link_number(call)
     assert trace_events(cluster, "lease ended", server=master) != []
 
 

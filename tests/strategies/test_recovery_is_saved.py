@@ -16,11 +16,11 @@ import pytest
 from tests.chain.support import (
     CLUSTER_CONFIG,
     FIRST_PROPOSAL_OF_B,
-    LEGACY_LINK_0,
+    LINK_0_WITHOUT_SETTINGS,
     ManualReplica,
-    link_of,
+    link_with_updates,
     stored_state,
-    write,
+    write_update,
 )
 
 from composable_paxos import Accept
@@ -60,7 +60,9 @@ def test_loading_gives_the_recovered_state(
         storage.save(Save(state=state))
 
         for outbox in (
-            server.receive(Accept(proposal_id=FIRST_PROPOSAL_OF_B, value=link_of(write("x")))),
+            server.receive(
+                Accept(proposal_id=FIRST_PROPOSAL_OF_B, value=link_with_updates(write_update("x")))
+            ),
             recover(server),
         ):
             assert outbox.save is not None
@@ -78,7 +80,7 @@ def test_state_that_an_earlier_version_saved_badly_can_be_recovered_again() -> N
     """The state has the new link 0 but the old members, and it is the only copy of the data."""
     # `succeeds` names the replaced chain. `votes_from` is the first link that A may vote on.
     founding = replace(
-        LEGACY_LINK_0, chain_id="chain-2", founders=(("A", "new"),), succeeds="chain-1"
+        LINK_0_WITHOUT_SETTINGS, chain_id="chain-2", founders=(("A", "new"),), succeeds="chain-1"
     )
     snapshot = Snapshot(value="x", charter=CLUSTER_CONFIG)
     state = stored_state(

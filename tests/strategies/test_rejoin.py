@@ -22,22 +22,22 @@ from tests.chain.support import (
     CHAIN_ID,
     CLUSTER_CONFIG,
     INITIAL_MEMBERS,
-    LEGACY_LINK_0,
+    LINK_0_WITHOUT_SETTINGS,
     REPLICATED_SETTINGS,
     ManualReplica,
     events,
-    link_of,
+    link_with_updates,
     refusals,
-    sent,
+    sent_messages,
     stored_state,
-    timers,
-    write,
+    timer_changes,
+    write_update,
 )
 from tests.strategies.support import (
-    WITH_MASTER,
-    WITHOUT_MASTER,
+    STRATEGIES_WITH_MASTER,
+    STRATEGIES_WITHOUT_MASTER,
+    chosen_link_number,
     current_link_numbers,
-    link_of_call,
     result_of,
     trace_events,
 )
@@ -135,14 +135,14 @@ def test_a_server_without_state_asks_all_others_and_asks_again() -> None:
     position_request = WhereAreYou(birth=server.replica.birth, release=RELEASE)
 
     for outbox in (server.start(), server.timeout(Timer.REJOIN)):
-        assert sent(outbox) == [("B", position_request), ("C", position_request)]
-        assert timers(outbox) == {Timer.REJOIN: 0.5}
+        assert sent_messages(outbox) == [("B", position_request), ("C", position_request)]
+        assert timer_changes(outbox) == {Timer.REJOIN: 0.5}
 
 
 def test_a_member_sends_no_position_requests() -> None:
     server = ManualReplica(Rejoining, state=stored_state(snapshot=SNAPSHOT_WITH_MEMBERS))
 
-    assert sent(server.start()) == []
+    assert sent_messages(server.start()) == []
     assert server.timeout(Timer.REJOIN) == Outbox()
 
 
@@ -157,11 +157,11 @@ def test_i_am_at_reports_the_whole_position() -> None:
         newborn=False,
         may_have_voted_on=7,
         founders=(),
-        founding=LEGACY_LINK_0,
+        founding=LINK_0_WITHOUT_SETTINGS,
         release=RELEASE,
         clock=0.0,
     )
-    assert sent(outbox) == [("B", answer)]
+    assert sent_messages(outbox) == [("B", answer)]
 
 
 @pytest.mark.parametrize("release", [0, 1])
@@ -169,7 +169,7 @@ def test_an_older_server_gets_no_fields_that_it_would_refuse(release: int) -> No
     """An older server does not know the ``clock`` field, and would drop the whole reply."""
     server = ManualReplica(Rejoining, state=stored_state(instance=7))
 
-    ((_, answer),) = sent(server.receive(WhereAreYou(birth="life-of-B", release=release)))
+    ((_, answer),) = sent_messages(server.receive(WhereAreYou(birth="life-of-B", release=release)))
 
     assert isinstance(answer, IAmAt)
     assert answer.clock is None
@@ -179,7 +179,7 @@ def test_forgotten_votes_are_reported_as_cast() -> None:
     """Older servers use this report to abstain from links on which they may have voted."""
     server = ManualReplica(Rejoining, state=stored_state(instance=7, votes_from=9))
 
-    ((_, answer),) = sent(server.receive(WhereAreYou(birth="b")))
+    ((_, answer),) = sent_messages(server.receive(WhereAreYou(birth="b")))
 
     assert isinstance(answer, IAmAt)
     assert answer.may_have_voted_on == 8
@@ -189,7 +189,7 @@ def test_an_older_server_gets_a_reply_in_its_own_format() -> None:
     """An older server may lose its disk during a rolling upgrade."""
     server = ManualReplica(Rejoining)
 
-    ((_, answer),) = sent(server.receive(WhereAreYou(birth="b")))
+    ((_, answer),) = sent_messages(server.receive(WhereAreYou(birth="b")))
 
     assert isinstance(answer, IAmAt)
     assert answer.release == 0
@@ -314,7 +314,7 @@ def test_link_0_is_proposed_above_a_vote_of_an_earlier_incarnation() -> None:
 
 def test_a_single_server_bootstraps_alone() -> None:
     """The server first waits for a grace period, in case an existing cluster contacts it."""
-    server = ManualReplica(compose(WITHOUT_MASTER), servers="A", empty_disk=True)
+    server = ManualReplica(compose(STRATEGIES_WITHOUT_MASTER), servers="A", empty_disk=True)
     server.start()
 
     server.timeout(Timer.GRACE)
@@ -340,7 +340,7 @@ def test_link_0_comes_before_all_updates() -> None:
     )
 
     assert isinstance(first_proposal, Founding)
-    assert server.replica.paxos.wish == link_of(write("x", since=0))
+    assert server.replica.paxos.wish == link_with_updates(write_update("x", since=0))
 
 
 def test_a_proposer_does_not_finish_a_bootstrap_of_other_servers() -> None:
@@ -353,7 +353,7 @@ def test_a_proposer_does_not_finish_a_bootstrap_of_other_servers() -> None:
 
     outbox = server.receive(promise, sender="B", chain_id="")
 
-    assert sent(outbox, Accept) == []
+    assert sent_messages(outbox, Accept) == []
     assert wait_reasons(outbox) == [
         "cannot start a chain, because B has voted for one with A, B, C"
     ]
@@ -363,9 +363,9 @@ def test_nobody_votes_for_a_chain_that_an_older_version_bootstraps() -> None:
     """Older versions bootstrap with only a majority."""
     server = empty_server()
 
-    outbox = server.receive(Accept(proposal_id=B2, value=LEGACY_LINK_0), chain_id="")
+    outbox = server.receive(Accept(proposal_id=B2, value=LINK_0_WITHOUT_SETTINGS), chain_id="")
 
-    assert sent(outbox, Accepted) == []
+    assert sent_messages(outbox, Accepted) == []
     assert refusals(outbox) == ["B founds a chain as older versions do"]
 
 
@@ -379,7 +379,7 @@ def test_an_existing_chain_is_joined() -> None:
     outbox = receive_position(server, "C", at=7, founding=LINK_0)
 
     # A Sync reports the sender's position, so that a peer that is ahead sends what is missing.
-    assert sent(outbox, Sync) == [("C", Sync(votes_from=0))]
+    assert sent_messages(outbox, Sync) == [("C", Sync(votes_from=0))]
     assert events(outbox, EventKind.FOUNDED) == []
 
 
@@ -394,29 +394,29 @@ def test_a_server_that_lost_its_state_catches_up_and_asks_to_be_admitted() -> No
         command=admit_command("A", server.replica.birth, "birth-of-A"),
         since=7,
     )
-    assert sent(outbox, Forward) == [
+    assert sent_messages(outbox, Forward) == [
         ("B", Forward(updates=(admission,))),
         ("C", Forward(updates=(admission,))),
     ]
-    assert timers(outbox)[Timer.REJOIN] == 0.5
+    assert timer_changes(outbox)[Timer.REJOIN] == 0.5
     assert not server.replica.may_propose()
     assert refusals(server.receive(Prepare(proposal_id=B2))) == [
         "this incarnation of the server is not a member"
     ]
-    assert sent(server.timeout(Timer.REJOIN), Forward) == sent(outbox, Forward)
+    assert sent_messages(server.timeout(Timer.REJOIN), Forward) == sent_messages(outbox, Forward)
 
 
 def test_an_admitted_server_votes_from_the_next_link_on() -> None:
     """An earlier incarnation cannot have voted there: it would have learned of its replacement."""
     server = member(birth="second")
-    admission = replace(write("x"), command=admit_command("A", "second", "birth-of-A"))
+    admission = replace(write_update("x"), command=admit_command("A", "second", "birth-of-A"))
 
-    outbox = server.decide(link_of(admission))
+    outbox = server.decide(link_with_updates(admission))
 
     (event,) = events(outbox, EventKind.REJOINED)
     assert event.text == "is a member, and votes from link 6 on"
     assert server.state.votes_from == 6
-    assert sent(server.receive(Prepare(proposal_id=B2)), Promise) != []
+    assert sent_messages(server.receive(Prepare(proposal_id=B2)), Promise) != []
 
 
 def test_a_new_server_does_not_choose_between_different_chains() -> None:
@@ -458,7 +458,7 @@ def test_a_server_that_nobody_added_waits_and_follows() -> None:
     (answer,) = server.write("x").answers
 
     assert wait_reasons(outbox) == ["is not a member of the cluster yet: it waits to be added"]
-    assert ("A", Sync(votes_from=0)) in sent(outbox, Sync)
+    assert ("A", Sync(votes_from=0)) in sent_messages(outbox, Sync)
     assert answer.outcome == Refused(reason="D is not a member of the cluster: ask A or B or C")
 
 
@@ -483,21 +483,23 @@ def test_a_server_without_state_joins_no_chain_that_nobody_has_told_it_of() -> N
     outbox = server.catch_up(7, SNAPSHOT_WITH_MEMBERS, founding=LINK_0)
 
     assert server.replica.founding is None
-    assert sent(outbox) == [("B", WhereAreYou(birth=server.replica.birth, release=RELEASE))]
+    assert sent_messages(outbox) == [
+        ("B", WhereAreYou(birth=server.replica.birth, release=RELEASE))
+    ]
 
 
 def test_a_new_server_catches_up_before_it_is_admitted() -> None:
     """A member that is far behind could not take part in votes."""
     server = member()
-    admission = replace(write("x"), command=admit_command("B", "second", "birth-of-B"))
+    admission = replace(write_update("x"), command=admit_command("B", "second", "birth-of-B"))
     server.catch_up(JOIN_LAG_LINKS_MAX + 6, SNAPSHOT_WITH_MEMBERS, founding=LINK_0)
 
     far = server.receive(Forward(updates=(admission,)), instance=5)
     near = server.receive(Forward(updates=(admission,)), instance=6)
 
-    assert [receiver for receiver, _ in sent(far, CatchUp)] == ["B"]
+    assert [receiver for receiver, _ in sent_messages(far, CatchUp)] == ["B"]
     assert far.save is near.save is None
-    assert server.replica.paxos.wish == link_of(admission)
+    assert server.replica.paxos.wish == link_with_updates(admission)
 
 
 def test_peer_positions_come_from_their_replies() -> None:
@@ -515,23 +517,23 @@ def test_a_member_that_is_removed_votes_no_longer() -> None:
     position_request = WhereAreYou(birth="d")
     server = member()
     # The "0" is the version of the membership that this change expects.
-    removal = replace(write("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "A"))
+    removal = replace(write_update("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "A"))
 
-    outbox = server.decide(link_of(removal))
-    assert sent(server.receive(position_request, sender="D", chain_id="")) == []
+    outbox = server.decide(link_with_updates(removal))
+    assert sent_messages(server.receive(position_request, sender="D", chain_id="")) == []
 
     assert wait_reasons(outbox) == ["is no longer a member of the cluster, and stops voting"]
     # It may be added again, and can be sure to learn that only by asking.
-    assert [to for to, _ in sent(server.timeout(Timer.REJOIN), Sync)] == ["B", "C"]
-    assert sent(server.receive(Prepare(proposal_id=B2)), Promise) == []
+    assert [to for to, _ in sent_messages(server.timeout(Timer.REJOIN), Sync)] == ["B", "C"]
+    assert sent_messages(server.receive(Prepare(proposal_id=B2)), Promise) == []
 
 
 def test_two_servers_with_one_uid_do_not_keep_replacing_each_other() -> None:
     server = member()
-    other = replace(write("x"), command=admit_command("A", "another machine", "birth-of-A"))
+    other = replace(write_update("x"), command=admit_command("A", "another machine", "birth-of-A"))
     other = replace(other, command=admit_command("A", "another", "birth-of-A"))
 
-    outbox = server.decide(link_of(other))
+    outbox = server.decide(link_with_updates(other))
 
     assert outbox.halt is not None
     assert outbox.halt.startswith("Another server was started as A, without the state of this one")
@@ -540,9 +542,9 @@ def test_two_servers_with_one_uid_do_not_keep_replacing_each_other() -> None:
 def test_a_link_follows_a_change_of_members_at_once() -> None:
     """The removed server is needed until that link, as others may not know of the change yet."""
     server = member()
-    removal = replace(write("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "C"))
+    removal = replace(write_update("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "C"))
 
-    server.decide(link_of(removal))
+    server.decide(link_with_updates(removal))
 
     assert server.replica.paxos.wish == Nothing()  # A no-op link.
 
@@ -550,9 +552,9 @@ def test_a_link_follows_a_change_of_members_at_once() -> None:
 def test_only_one_server_proposes_the_link_after_a_change() -> None:
     """Simultaneous proposers would duel."""
     server = member(uid="B")
-    removal = replace(write("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "C"))
+    removal = replace(write_update("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "C"))
 
-    server.decide(link_of(removal), acceptors="AC")
+    server.decide(link_with_updates(removal), acceptors="AC")
 
     assert server.replica.paxos.wish is None
 
@@ -572,15 +574,15 @@ def member_of_legacy_chain(*, votes_from: int = 0, master: str | None = None) ->
 
 def test_an_old_chain_stores_its_membership_once_all_are_upgraded() -> None:
     server = member_of_legacy_chain()
-    receive_position(server, "B", at=7, founding=LEGACY_LINK_0)
+    receive_position(server, "B", at=7, founding=LINK_0_WITHOUT_SETTINGS)
     assert server.replica.paxos.wish is None
 
-    receive_position(server, "C", at=6, founding=LEGACY_LINK_0)
+    receive_position(server, "C", at=6, founding=LINK_0_WITHOUT_SETTINGS)
 
     rules = Rules(sessions_max=server.settings.sessions_max, machine_version=2)
-    (update,) = link_of(write("x")).updates
+    (update,) = link_with_updates(write_update("x")).updates
     proposed = server.replica.paxos.wish
-    assert proposed == link_of(
+    assert proposed == link_with_updates(
         replace(
             update,
             request_id=RequestID("birth-of-A.upgrade", 0),
@@ -595,11 +597,13 @@ def test_the_upgrade_waits_for_older_servers_and_for_the_master(
     release: int, master: str | None
 ) -> None:
     server = member_of_legacy_chain(master=master)
-    receive_position(server, "B", at=7, founding=LEGACY_LINK_0)
-    receive_position(server, "C", at=7, founding=LEGACY_LINK_0, release=release)
+    receive_position(server, "B", at=7, founding=LINK_0_WITHOUT_SETTINGS)
+    receive_position(server, "C", at=7, founding=LINK_0_WITHOUT_SETTINGS, release=release)
 
     assert server.replica.paxos.wish is None
-    assert timers(server.timeout(Timer.UPGRADE))[Timer.UPGRADE] == server.settings.sync_seconds
+    assert (
+        timer_changes(server.timeout(Timer.UPGRADE))[Timer.UPGRADE] == server.settings.sync_seconds
+    )
 
 
 def test_a_server_with_forgotten_votes_votes_as_soon_as_it_is_admitted() -> None:
@@ -609,13 +613,13 @@ def test_a_server_with_forgotten_votes_votes_as_soon_as_it_is_admitted() -> None
         "no votes below link 20: some may have been forgotten"
     ]
     first_config = replace(
-        write("x"), command=first_charter_command(INITIAL_MEMBERS, REPLICATED_SETTINGS)
+        write_update("x"), command=first_charter_command(INITIAL_MEMBERS, REPLICATED_SETTINGS)
     )
 
-    server.decide(link_of(first_config))
+    server.decide(link_with_updates(first_config))
 
     assert server.state.votes_from == 8
-    assert sent(server.receive(Prepare(proposal_id=B2)), Promise) != []
+    assert sent_messages(server.receive(Prepare(proposal_id=B2)), Promise) != []
 
 
 # -------------------------------------------------------------------------- after losing a majority
@@ -629,7 +633,7 @@ def force_new_cluster(server: ManualReplica) -> None:
 def test_the_last_survivor_continues_as_a_new_single_member_chain() -> None:
     """The survivor keeps the value that it accepted last, which may have been chosen."""
     server = member()
-    server.receive(Accept(proposal_id=B2, value=link_of(write("x"))))
+    server.receive(Accept(proposal_id=B2, value=link_with_updates(write_update("x"))))
 
     force_new_cluster(server)
     outbox = server.replica.take_outbox()
@@ -639,7 +643,7 @@ def test_the_last_survivor_continues_as_a_new_single_member_chain() -> None:
     assert state.founding is not None
     assert state.chain_id not in ("", CHAIN_ID)
     assert state.instance == 5 + LINKS_SKIPPED
-    assert state.acceptor.accepted_value == link_of(write("x"))
+    assert state.acceptor.accepted_value == link_with_updates(write_update("x"))
     assert state.snapshot.charter == Charter(
         members=(Member(uid="A", birth=state.birth),),
         rules=REPLICATED_SETTINGS,
@@ -675,7 +679,9 @@ def test_a_server_halts_if_a_quorum_keeps_another_chain(chain_id: str, halts: bo
         assert server.receive(OtherChain(), sender=uid, instance=9, chain_id="chain-2").halt is None
 
     for uid in "BC":
-        receive_position(server, uid, at=9, founding=replace(LEGACY_LINK_0, chain_id=chain_id))
+        receive_position(
+            server, uid, at=9, founding=replace(LINK_0_WITHOUT_SETTINGS, chain_id=chain_id)
+        )
     halt = server.timeout(Timer.DOUBT).halt
 
     assert (halt is not None) == halts
@@ -710,7 +716,9 @@ def voters(cluster: SimulatedCluster) -> set[str]:
 
 @pytest.mark.slow
 @pytest.mark.no_coverage
-@pytest.mark.parametrize("strategies", [WITHOUT_MASTER, WITH_MASTER], ids=["plain", "master"])
+@pytest.mark.parametrize(
+    "strategies", [STRATEGIES_WITHOUT_MASTER, STRATEGIES_WITH_MASTER], ids=["plain", "master"]
+)
 def test_a_cluster_grows_from_one_to_five_and_shrinks_to_three(strategies: tuple[str, ...]) -> None:
     cluster = SimulatedCluster("ABCDE", founders="A", strategies=strategies)
     cluster.start()
@@ -732,7 +740,7 @@ def test_a_cluster_grows_from_one_to_five_and_shrinks_to_three(strategies: tuple
 
 
 def test_a_server_that_lost_its_disk_votes_again_soon() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
     cluster.run_for(1.0)
@@ -745,13 +753,13 @@ def test_a_server_that_lost_its_disk_votes_again_soon() -> None:
     call = cluster.submit("A", ("SET", "y"))
     cluster.run_for(5.0)
 
-    assert link_of_call(call) >= 3
+    assert chosen_link_number(call) >= 3
     assert cluster.servers["C"].replica.snapshot.value == "y"
 
 
 def test_readmission_waits_while_another_server_is_down() -> None:
     """A alone is not a majority, and C must not vote on its own admission."""
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
     cluster.run_for(1.0)
@@ -768,7 +776,7 @@ def test_readmission_waits_while_another_server_is_down() -> None:
 
 
 def test_servers_that_lost_their_disks_bootstrap_no_second_chain() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
     cluster.run_for(1.0)
@@ -788,7 +796,7 @@ def test_servers_that_lost_their_disks_bootstrap_no_second_chain() -> None:
 
 
 def test_a_late_server_delays_the_bootstrap() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER)
     cluster.start("A", "B")
     cluster.run_for(10.0)
     assert current_link_numbers(cluster) == [0, 0]
@@ -804,7 +812,7 @@ def test_a_late_server_delays_the_bootstrap() -> None:
 @pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(20))
 def test_a_server_that_loses_its_disk_during_bootstrap_does_not_break_it(seed: int) -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, seed=seed)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, seed=seed)
     cluster.start()
     assert cluster.run_until(lambda: bool(trace_events(cluster, "promised")), limit_seconds=5.0)
     cluster.run_for(seed / 4000)
@@ -818,14 +826,16 @@ def test_a_server_that_loses_its_disk_during_bootstrap_does_not_break_it(seed: i
     assert all(server.replica.is_member for server in cluster.live())
 
 
-@pytest.mark.parametrize("strategies", [WITHOUT_MASTER, WITH_MASTER], ids=["plain", "master"])
+@pytest.mark.parametrize(
+    "strategies", [STRATEGIES_WITHOUT_MASTER, STRATEGIES_WITH_MASTER], ids=["plain", "master"]
+)
 def test_a_chain_of_an_older_version_gets_members_while_clients_write(
     strategies: tuple[str, ...],
 ) -> None:
     states = {uid: stored_state(uid) for uid in "ABC"}
     states["C"] = stored_state("C", birth="second", founders=(), votes_from=9)
     cluster = SimulatedCluster(strategies=strategies, disks=lambda uid: SimulatedDisk(states[uid]))
-    cluster.invariants.take_as_chosen(0, LEGACY_LINK_0)
+    cluster.invariants.take_as_chosen(0, LINK_0_WITHOUT_SETTINGS)
     cluster.start()
     call = cluster.submit("A", ("SET", "x"))
     cluster.run_for(15.0)

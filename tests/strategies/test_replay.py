@@ -14,20 +14,20 @@ lease. ``weather`` is the simulated network's model.
 import pytest
 from tests.chain.support import (
     CHAIN_ID,
-    LEGACY_LINK_0,
-    MASTER_B,
+    LINK_0_WITHOUT_SETTINGS,
+    LINK_ELECTING_B,
     ManualReplica,
     events,
-    link_of,
+    link_with_updates,
+    make_request_id,
     refusals,
-    request,
-    sent,
+    sent_messages,
     stored_state,
-    timers,
-    write,
+    timer_changes,
+    write_update,
 )
 from tests.strategies.support import (
-    WITH_MASTER,
+    STRATEGIES_WITH_MASTER,
     cluster_with_master,
     current_link_numbers,
     message_counts,
@@ -57,7 +57,7 @@ from multipaxos.speed import replay
 REPLAYING = compose(["replay", "sync", "resolution"])
 A2 = ProposalID(2, "A")
 B2 = ProposalID(2, "B")
-X, Y, Z = (link_of(write(value, client=value)) for value in "xyz")
+X, Y, Z = (link_with_updates(write_update(value, client=value)) for value in "xyz")
 
 
 def decided_message(*links: Link, since: int = 1) -> Decided:
@@ -87,7 +87,7 @@ def test_a_server_that_missed_a_few_links_is_sent_them() -> None:
 
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=2)
 
-    assert sent(outbox) == [("C", decided_message(Y, Z, since=2))]
+    assert sent_messages(outbox) == [("C", decided_message(Y, Z, since=2))]
     assert outbox.send[0].instance == 4
 
 
@@ -97,7 +97,7 @@ def test_a_request_about_a_closed_link_is_answered_with_the_link() -> None:
 
     outbox = sender.receive(Prepare(proposal_id=B2), instance=1)
 
-    assert sent(outbox) == [("B", decided_message(X))]
+    assert sent_messages(outbox) == [("B", decided_message(X))]
 
 
 def test_links_from_before_a_restart_are_sent_as_a_snapshot() -> None:
@@ -107,20 +107,22 @@ def test_links_from_before_a_restart_are_sent_as_a_snapshot() -> None:
     before = sender.receive(Sync(votes_from=0), instance=4)
     since = sender.receive(Sync(votes_from=0), instance=5)
 
-    assert sent(before) == [
-        ("B", CatchUp(founding=LEGACY_LINK_0, snapshot=sender.replica.snapshot))
+    assert sent_messages(before) == [
+        ("B", CatchUp(founding=LINK_0_WITHOUT_SETTINGS, snapshot=sender.replica.snapshot))
     ]
-    assert sent(since) == [("B", decided_message(Y, since=5))]
+    assert sent_messages(since) == [("B", decided_message(Y, since=5))]
 
 
 def test_link_0_comes_with_a_catch_up() -> None:
     """Link 0 determines whether a server may take part at all."""
     sender = new_server(state=stored_state(instance=0, founding=None))
-    sender.decide(LEGACY_LINK_0, acceptors="ABC")
+    sender.decide(LINK_0_WITHOUT_SETTINGS, acceptors="ABC")
 
     outbox = sender.receive(Sync(votes_from=0), instance=0)
 
-    assert sent(outbox) == [("B", CatchUp(founding=LEGACY_LINK_0, snapshot=Snapshot()))]
+    assert sent_messages(outbox) == [
+        ("B", CatchUp(founding=LINK_0_WITHOUT_SETTINGS, snapshot=Snapshot()))
+    ]
 
 
 def test_a_catch_up_clears_the_kept_links() -> None:
@@ -133,35 +135,39 @@ def test_a_catch_up_clears_the_kept_links() -> None:
     outbox = sender.receive(Sync(votes_from=0), instance=1)
     later = sender.receive(Sync(votes_from=0), instance=9)
 
-    assert sent(outbox) == [
-        ("B", CatchUp(founding=LEGACY_LINK_0, snapshot=sender.replica.snapshot))
+    assert sent_messages(outbox) == [
+        ("B", CatchUp(founding=LINK_0_WITHOUT_SETTINGS, snapshot=sender.replica.snapshot))
     ]
-    assert sent(later) == [("B", decided_message(Z, since=9))]
+    assert sent_messages(later) == [("B", decided_message(Z, since=9))]
 
 
 def test_a_message_holds_as_many_links_as_fit_a_datagram() -> None:
     sender = new_server()
-    large_links = [link_of(write(letter * 20_000, client=letter)) for letter in "abcd"]
+    large_links = [
+        link_with_updates(write_update(letter * 20_000, client=letter)) for letter in "abcd"
+    ]
     for link in large_links:
         sender.decide(link)
 
     first = sender.receive(Sync(votes_from=0), instance=1)
     second = sender.receive(Sync(votes_from=0), instance=3)
 
-    assert sent(first) == [("B", decided_message(*large_links[:2]))]
-    assert sent(second) == [("B", decided_message(*large_links[2:], since=3))]
+    assert sent_messages(first) == [("B", decided_message(*large_links[:2]))]
+    assert sent_messages(second) == [("B", decided_message(*large_links[2:], since=3))]
 
 
 def test_links_longer_than_a_datagram_are_sent_four_at_a_time() -> None:
     """A master decides one link in a round trip, so a server that lags must get several."""
     sender = new_server()
-    large_links = [link_of(write(letter * 100_000, client=letter)) for letter in "abcde"]
+    large_links = [
+        link_with_updates(write_update(letter * 100_000, client=letter)) for letter in "abcde"
+    ]
     for link in large_links:
         sender.decide(link)
 
     outbox = sender.receive(Sync(votes_from=0), instance=1)
 
-    assert sent(outbox) == [("B", decided_message(*large_links[:4]))]
+    assert sent_messages(outbox) == [("B", decided_message(*large_links[:4]))]
 
 
 @pytest.mark.no_coverage
@@ -173,21 +179,21 @@ def test_the_number_of_kept_links_is_limited() -> None:
     lost = sender.receive(Sync(votes_from=0), instance=1)
     kept = sender.receive(Sync(votes_from=0), instance=2)
 
-    assert [type(message) for _, message in sent(lost)] == [CatchUp]
-    assert [type(message) for _, message in sent(kept)] == [Decided]
+    assert [type(message) for _, message in sent_messages(lost)] == [CatchUp]
+    assert [type(message) for _, message in sent_messages(kept)] == [Decided]
 
 
 def test_the_size_of_kept_links_is_limited() -> None:
     sender = new_server()
     large = "x" * (replay.KEPT_CHARACTERS_MAX // 4)
     for n in range(4):
-        sender.decide(link_of(write(large, client=f"client-{n}")))
+        sender.decide(link_with_updates(write_update(large, client=f"client-{n}")))
 
     lost = sender.receive(Sync(votes_from=0), instance=1)
     kept = sender.receive(Sync(votes_from=0), instance=2)
 
-    assert [type(message) for _, message in sent(lost)] == [CatchUp]
-    assert [type(message) for _, message in sent(kept)] == [Decided]
+    assert [type(message) for _, message in sent_messages(lost)] == [CatchUp]
+    assert [type(message) for _, message in sent_messages(kept)] == [Decided]
 
 
 def test_a_lagging_server_is_also_sent_the_accept_in_flight() -> None:
@@ -195,11 +201,11 @@ def test_a_lagging_server_is_also_sent_the_accept_in_flight() -> None:
     sender = new_server()
     sender.decide(X)
     sender.write("y")
-    (_, accept), *_ = sent(sender.receive(promise_to(sender)), Accept)
+    (_, accept), *_ = sent_messages(sender.receive(promise_to(sender)), Accept)
 
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=1)
 
-    assert sent(outbox) == [("C", decided_message(X)), ("C", accept)]
+    assert sent_messages(outbox) == [("C", decided_message(X)), ("C", accept)]
 
 
 def test_a_prepare_in_backoff_is_not_sent_with_the_links() -> None:
@@ -212,14 +218,14 @@ def test_a_prepare_in_backoff_is_not_sent_with_the_links() -> None:
 
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=1)
 
-    assert sent(outbox) == [("C", decided_message(X))]
+    assert sent_messages(outbox) == [("C", decided_message(X))]
 
 
 def test_with_nothing_in_flight_no_vote_is_asked_for() -> None:
     sender = new_server()
     sender.decide(X)
 
-    assert len(sent(sender.receive(Sync(votes_from=0), instance=1))) == 1
+    assert len(sent_messages(sender.receive(Sync(votes_from=0), instance=1))) == 1
 
 
 # ---------------------------------------------------------------------------------- receiving links
@@ -242,10 +248,10 @@ def test_replayed_links_are_learned_in_order() -> None:
 def test_replayed_links_give_the_same_state_as_links_learned_from_votes() -> None:
     by_votes = new_server()
     by_replay = new_server()
-    for link in (X, MASTER_B, Y):
+    for link in (X, LINK_ELECTING_B, Y):
         by_votes.decide(link)
 
-    by_replay.receive(decided_message(X, MASTER_B, Y), instance=4)
+    by_replay.receive(decided_message(X, LINK_ELECTING_B, Y), instance=4)
 
     assert by_votes.state == by_replay.state
     assert by_votes.replica.recent_links == by_replay.replica.recent_links  # type: ignore[attr-defined]
@@ -258,7 +264,7 @@ def test_requests_in_a_replayed_link_are_answered() -> None:
     outbox = lagging.receive(decided_message(X), instance=2)
 
     assert outbox.answers == (
-        Answer(request_id=request(1, "x"), outcome=Chosen(link=1, result=True)),
+        Answer(request_id=make_request_id(1, "x"), outcome=Chosen(link=1, result=True)),
     )
     (change,) = outbox.changes
     assert isinstance(change, AppliedCommands)
@@ -284,7 +290,7 @@ def test_a_gap_before_the_replayed_links_is_requested() -> None:
     outbox = lagging.receive(decided_message(Z, since=3), instance=4)
 
     assert lagging.state.instance == 1
-    assert sent(outbox) == [("B", Sync(votes_from=0))]
+    assert sent_messages(outbox) == [("B", Sync(votes_from=0))]
 
 
 def test_the_remaining_links_are_requested_at_once() -> None:
@@ -293,9 +299,9 @@ def test_the_remaining_links_are_requested_at_once() -> None:
 
     outbox = lagging.receive(decided_message(X, Y), instance=4)
 
-    assert sent(outbox) == [("B", Sync(votes_from=0))]
+    assert sent_messages(outbox) == [("B", Sync(votes_from=0))]
     assert outbox.send[0].instance == 3
-    assert timers(outbox)[Timer.CATCH_UP] == 0.5
+    assert timer_changes(outbox)[Timer.CATCH_UP] == 0.5
 
 
 def test_after_the_last_link_nothing_is_asked() -> None:
@@ -304,8 +310,8 @@ def test_after_the_last_link_nothing_is_asked() -> None:
 
     outbox = lagging.receive(decided_message(X, Y), instance=3)
 
-    assert sent(outbox) == []
-    assert timers(outbox)[Timer.CATCH_UP] is None
+    assert sent_messages(outbox) == []
+    assert timer_changes(outbox)[Timer.CATCH_UP] is None
 
 
 def test_no_round_begins_between_two_replayed_links() -> None:
@@ -315,7 +321,7 @@ def test_no_round_begins_between_two_replayed_links() -> None:
     outbox = lagging.receive(decided_message(X, Y), instance=3)
 
     assert [envelope.instance for envelope in outbox.send] == [3, 3]
-    assert [type(message) for _, message in sent(outbox)] == [Prepare, Prepare]
+    assert [type(message) for _, message in sent_messages(outbox)] == [Prepare, Prepare]
 
 
 def test_a_replayed_link_ends_the_voting_on_it() -> None:
@@ -359,9 +365,9 @@ def test_a_server_without_link_0_ignores_replayed_links() -> None:
 
 def candidate_with_pending_lease() -> tuple[ManualReplica, NewMaster]:
     """Return a server that has sent an Accept to become master, and the link in that Accept."""
-    candidate = ManualReplica(compose(WITH_MASTER))
+    candidate = ManualReplica(compose(STRATEGIES_WITH_MASTER))
     candidate.timeout(Timer.ELECTION)
-    (_, accept), *_ = sent(candidate.receive(promise_to(candidate)), Accept)
+    (_, accept), *_ = sent_messages(candidate.receive(promise_to(candidate)), Accept)
     assert isinstance(accept, Accept)
     return candidate, accept.value
 
@@ -373,7 +379,7 @@ def test_a_replayed_lease_link_counts_from_when_it_was_sent() -> None:
     outbox = candidate.receive(decided_message(lease_link), instance=2)
 
     assert candidate.replica.lease is Timer.LEASE_LEFT
-    assert Timer.LEASE_LEFT not in timers(outbox), "it runs on, and is not set anew"
+    assert Timer.LEASE_LEFT not in timer_changes(outbox), "it runs on, and is not set anew"
 
 
 def test_a_replayed_lease_link_whose_timer_ran_out_gives_no_lease() -> None:
@@ -386,11 +392,11 @@ def test_a_replayed_lease_link_whose_timer_ran_out_gives_no_lease() -> None:
 
 
 def test_a_master_learned_by_replay_is_respected_for_a_full_lease() -> None:
-    voter = ManualReplica(compose(WITH_MASTER))
+    voter = ManualReplica(compose(STRATEGIES_WITH_MASTER))
 
-    outbox = voter.receive(decided_message(MASTER_B), instance=2)
+    outbox = voter.receive(decided_message(LINK_ELECTING_B), instance=2)
 
-    assert timers(outbox)[Timer.FOREIGN_LEASE] == MASTER_B.lease_seconds
+    assert timer_changes(outbox)[Timer.FOREIGN_LEASE] == LINK_ELECTING_B.lease_seconds
 
 
 # ------------------------------------------------------------------------------------- in a cluster

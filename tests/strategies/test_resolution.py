@@ -14,17 +14,17 @@ import pytest
 from tests.chain.support import (
     ManualReplica,
     events,
-    link_of,
-    request,
-    sent,
+    link_with_updates,
+    make_request_id,
+    sent_messages,
     stored_state,
-    timers,
-    write,
+    timer_changes,
+    write_update,
 )
 from tests.strategies.support import (
-    WITHOUT_MASTER,
+    STRATEGIES_WITHOUT_MASTER,
+    chosen_link_number,
     current_link_numbers,
-    link_of_call,
     message_counts,
     trace_events,
 )
@@ -49,7 +49,7 @@ from multipaxos.strategies.resolution import Resolving
 
 A2 = ProposalID(2, "A")
 B2 = ProposalID(2, "B")
-VALUE = link_of(write("x"))
+VALUE = link_with_updates(write_update("x"))
 ACCEPTED_FROM_B = AcceptorState(promised_id=B2, accepted_id=B2, accepted_value=VALUE)
 
 
@@ -77,7 +77,7 @@ def lose_rounds(server: ManualReplica, count: int) -> list[float]:
     """Lose *count* rounds in a row, and return the backoff after each, in seconds."""
     waits = []
     for _ in range(count):
-        seconds = timers(lose_round(server))[Timer.BACKOFF]
+        seconds = timer_changes(lose_round(server))[Timer.BACKOFF]
         assert seconds is not None
         waits.append(seconds)
         server.timeout(Timer.BACKOFF)
@@ -92,23 +92,23 @@ def test_a_request_begins_a_round() -> None:
 
     outbox = server.write("x")
 
-    assert sent(outbox) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
+    assert sent_messages(outbox) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
     assert server.state.acceptor.promised_id == A2
-    assert timers(outbox) == {
+    assert timer_changes(outbox) == {
         Timer.TAKEOVER: None,
         Timer.RETRANSMIT: server.settings.retransmit_seconds,
     }
 
 
 def test_without_faults_a_link_takes_two_round_trips() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.run_for(0.5)
 
     call = cluster.submit("A", ("SET", "x"))
     cluster.run_for(0.9)
 
-    assert link_of_call(call) == 1
+    assert chosen_link_number(call) == 1
     counts = message_counts(cluster, since=0.5)
     assert (counts["Prepare"], counts["Promise"]) == (2, 2)
     assert (counts["Accept"], counts["Nack"]) == (2, 0)
@@ -126,13 +126,13 @@ def test_more_requests_do_not_restart_the_round() -> None:
 
 @pytest.mark.no_coverage
 def test_a_flood_of_requests_is_answered() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
 
     calls = [cluster.submit("A", ("SET", str(number))) for number in range(100)]
     cluster.run_for(5.0)
 
-    assert [link_of_call(call) for call in calls] == list(range(1, 101))
+    assert [chosen_link_number(call) for call in calls] == list(range(1, 101))
 
 
 def test_the_next_request_begins_when_the_link_is_decided() -> None:
@@ -140,11 +140,11 @@ def test_the_next_request_begins_when_the_link_is_decided() -> None:
     server.write("1", client="one")
     server.write("2", client="two")
 
-    outbox = server.decide(link_of(write("1", client="one")))
+    outbox = server.decide(link_with_updates(write_update("1", client="one")))
 
     assert outbox.send[0].instance == 2
-    assert sent(outbox, Prepare) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
-    assert timers(outbox)[Timer.RETRANSMIT] == server.settings.retransmit_seconds
+    assert sent_messages(outbox, Prepare) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
+    assert timer_changes(outbox)[Timer.RETRANSMIT] == server.settings.retransmit_seconds
 
 
 # ----------------------------------------------------------------------------------- retransmission
@@ -156,8 +156,8 @@ def test_an_unanswered_prepare_is_repeated() -> None:
 
     for _ in range(2):
         outbox = server.timeout(Timer.RETRANSMIT)
-        assert sent(outbox, Prepare) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
-        assert timers(outbox)[Timer.RETRANSMIT] == 1.0
+        assert sent_messages(outbox, Prepare) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
+        assert timer_changes(outbox)[Timer.RETRANSMIT] == 1.0
 
 
 def test_an_unanswered_accept_is_repeated() -> None:
@@ -167,9 +167,11 @@ def test_an_unanswered_accept_is_repeated() -> None:
 
     outbox = server.timeout(Timer.RETRANSMIT)
 
-    assert sent(outbox, Prepare) == []
-    assert sent(outbox, Accept) == [(uid, Accept(proposal_id=A2, value=VALUE)) for uid in "BC"]
-    assert timers(outbox)[Timer.RETRANSMIT] == 1.0
+    assert sent_messages(outbox, Prepare) == []
+    assert sent_messages(outbox, Accept) == [
+        (uid, Accept(proposal_id=A2, value=VALUE)) for uid in "BC"
+    ]
+    assert timer_changes(outbox)[Timer.RETRANSMIT] == 1.0
 
 
 def test_a_refused_request_is_retried_with_a_higher_number() -> None:
@@ -181,22 +183,25 @@ def test_a_refused_request_is_retried_with_a_higher_number() -> None:
     outbox = server.timeout(Timer.RETRANSMIT)
 
     higher = Prepare(proposal_id=ProposalID(6, "A"))
-    assert sent(refused) == []
-    assert sent(outbox, Prepare) == [(uid, higher) for uid in "BC"]
-    assert timers(outbox)[Timer.RETRANSMIT] == 1.0
+    assert sent_messages(refused) == []
+    assert sent_messages(outbox, Prepare) == [(uid, higher) for uid in "BC"]
+    assert timer_changes(outbox)[Timer.RETRANSMIT] == 1.0
 
 
 def test_nothing_is_retransmitted_without_a_round() -> None:
     server = ManualReplica(Resolving)
 
-    assert sent(server.timeout(Timer.RETRANSMIT)) == []
+    assert sent_messages(server.timeout(Timer.RETRANSMIT)) == []
 
 
 @pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(3))
 def test_requests_survive_a_lossy_network(seed: int) -> None:
     cluster = SimulatedCluster(
-        strategies=WITHOUT_MASTER, founded=True, seed=seed, weather=NetworkModel(loss=0.5)
+        strategies=STRATEGIES_WITHOUT_MASTER,
+        founded=True,
+        seed=seed,
+        weather=NetworkModel(loss=0.5),
     )
     cluster.start()
     calls = [cluster.submit("A", ("SET", str(number))) for number in range(5)]
@@ -206,7 +211,7 @@ def test_requests_survive_a_lossy_network(seed: int) -> None:
 
 def test_retransmission_happens_after_a_second() -> None:
     cluster = SimulatedCluster(
-        strategies=WITHOUT_MASTER, founded=True, weather=NetworkModel(loss=1.0)
+        strategies=STRATEGIES_WITHOUT_MASTER, founded=True, weather=NetworkModel(loss=1.0)
     )
     cluster.start()
     cluster.submit("A", ("SET", "x"))
@@ -227,8 +232,8 @@ def test_a_lost_round_is_followed_by_a_backoff() -> None:
 
     outbox = lose_round(server)
 
-    assert sent(outbox) == []
-    waits = timers(outbox)
+    assert sent_messages(outbox) == []
+    waits = timer_changes(outbox)
     assert set(waits) == {Timer.RETRANSMIT, Timer.BACKOFF}
     assert waits[Timer.RETRANSMIT] is None
     wait = waits[Timer.BACKOFF]
@@ -244,10 +249,10 @@ def test_after_a_backoff_the_next_round_uses_a_higher_number() -> None:
 
     outbox = server.timeout(Timer.BACKOFF)
 
-    (_, prepare), _ = sent(outbox, Prepare)
+    (_, prepare), _ = sent_messages(outbox, Prepare)
     assert isinstance(prepare, Prepare)
     assert prepare.proposal_id.number == seen.number + 1
-    assert timers(outbox)[Timer.RETRANSMIT] == 1.0
+    assert timer_changes(outbox)[Timer.RETRANSMIT] == 1.0
 
 
 def test_the_backoff_window_doubles_up_to_a_limit() -> None:
@@ -292,13 +297,13 @@ def test_the_backoff_window_resets_with_each_instance() -> None:
 @pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(3))
 def test_duelling_servers_all_get_their_values_in(seed: int) -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True, seed=seed)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True, seed=seed)
     cluster.start()
     calls = [cluster.submit(uid, ("SET", f"{uid}{n}")) for n in range(10) for uid in "ABC"]
 
     cluster.run_for(30.0)
 
-    assert sorted(link_of_call(call) for call in calls) == list(range(1, 31))
+    assert sorted(chosen_link_number(call) for call in calls) == list(range(1, 31))
 
 
 # ------------------------------------------------------------------------ timers and their instance
@@ -310,16 +315,16 @@ def test_no_timer_outlives_its_instance() -> None:
 
     outbox = server.decide(VALUE)
 
-    assert timers(outbox) == {
+    assert timer_changes(outbox) == {
         Timer.RETRANSMIT: None,
         Timer.BACKOFF: None,
         Timer.TAKEOVER: None,
     }
-    assert sent(outbox) == []
+    assert sent_messages(outbox) == []
 
 
 def test_an_idle_cluster_is_silent() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
     cluster.run_for(2.0)
@@ -339,11 +344,11 @@ def test_an_acceptance_starts_the_takeover_timer() -> None:
 
     outbox = server.receive(Accept(proposal_id=B2, value=VALUE))
 
-    assert timers(outbox) == {Timer.TAKEOVER: server.settings.takeover_seconds}
+    assert timer_changes(outbox) == {Timer.TAKEOVER: server.settings.takeover_seconds}
 
 
 def test_without_an_acceptance_there_is_nothing_to_take_over() -> None:
-    assert timers(ManualReplica(Resolving).receive(Prepare(proposal_id=B2))) == {}
+    assert timer_changes(ManualReplica(Resolving).receive(Prepare(proposal_id=B2))) == {}
 
 
 @pytest.mark.parametrize(
@@ -355,7 +360,7 @@ def test_a_message_from_the_proposer_restarts_the_takeover_timer(message: Prepar
     server = ManualReplica(Resolving)
     server.receive(Accept(proposal_id=B2, value=VALUE))
 
-    assert timers(server.receive(message)) == {Timer.TAKEOVER: 3.0}
+    assert timer_changes(server.receive(message)) == {Timer.TAKEOVER: 3.0}
 
 
 def test_a_proposing_server_has_no_takeover_timer() -> None:
@@ -364,8 +369,8 @@ def test_a_proposing_server_has_no_takeover_timer() -> None:
 
     outbox = server.receive(Accept(proposal_id=B2, value=VALUE))
 
-    assert sent(outbox, Accepted) != []
-    assert timers(outbox) == {}
+    assert sent_messages(outbox, Accepted) != []
+    assert timer_changes(outbox) == {}
 
 
 def test_a_takeover_proposes_the_accepted_value() -> None:
@@ -380,21 +385,26 @@ def test_a_takeover_proposes_the_accepted_value() -> None:
     assert event.text == "nothing heard of 2.B for a while"
     assert event.details["accepted_id"] == B2
     proposal_id = ProposalID(3, "A")
-    assert sent(outbox, Prepare) == [(uid, Prepare(proposal_id=proposal_id)) for uid in "BC"]
-    assert sent(after_promise, Accept)[0] == ("B", Accept(proposal_id=proposal_id, value=VALUE))
-    assert timers(outbox)[Timer.TAKEOVER] is None
+    assert sent_messages(outbox, Prepare) == [
+        (uid, Prepare(proposal_id=proposal_id)) for uid in "BC"
+    ]
+    assert sent_messages(after_promise, Accept)[0] == (
+        "B",
+        Accept(proposal_id=proposal_id, value=VALUE),
+    )
+    assert timer_changes(outbox)[Timer.TAKEOVER] is None
 
 
 @pytest.mark.parametrize("waiting", [True, False])
 def test_a_takeover_proposes_a_queued_update_or_a_noop(waiting: bool) -> None:
     server = ManualReplica(Resolving, state=stored_state(acceptor=ACCEPTED_FROM_B))
     if waiting:
-        server.replica.queue[request()] = write("mine")
+        server.replica.queue[make_request_id()] = write_update("mine")
 
     server.timeout(Timer.TAKEOVER)
 
     assert server.replica.paxos.wish == (
-        Updates(updates=(write("mine"),)) if waiting else Nothing()
+        Updates(updates=(write_update("mine"),)) if waiting else Nothing()
     )
 
 
@@ -403,8 +413,8 @@ def test_a_takeover_waits_while_this_server_may_not_propose() -> None:
 
     outbox = server.timeout(Timer.TAKEOVER)
 
-    assert sent(outbox) == []
-    assert timers(outbox) == {Timer.TAKEOVER: 3.0}
+    assert sent_messages(outbox) == []
+    assert timer_changes(outbox) == {Timer.TAKEOVER: 3.0}
     assert events(outbox, EventKind.TAKEOVER) == []
 
 
@@ -414,7 +424,7 @@ def test_a_takeover_keeps_an_existing_proposal() -> None:
 
     server.timeout(Timer.TAKEOVER)
 
-    assert server.replica.paxos.wish == link_of(write("mine"))
+    assert server.replica.paxos.wish == link_with_updates(write_update("mine"))
 
 
 def test_a_restarted_acceptor_starts_the_takeover_timer() -> None:
@@ -422,12 +432,12 @@ def test_a_restarted_acceptor_starts_the_takeover_timer() -> None:
     accepted = ManualReplica(Resolving, state=stored_state(acceptor=ACCEPTED_FROM_B))
     idle = ManualReplica(Resolving)
 
-    assert timers(accepted.start()) == {Timer.TAKEOVER: 3.0}
-    assert timers(idle.start()) == {}
+    assert timer_changes(accepted.start()) == {Timer.TAKEOVER: 3.0}
+    assert timer_changes(idle.start()) == {}
 
 
 def test_a_value_whose_proposer_died_is_decided_without_another_request() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
     accepted = cluster.run_until(
@@ -444,7 +454,7 @@ def test_a_value_whose_proposer_died_is_decided_without_another_request() -> Non
 
 
 def test_a_whole_cluster_that_lost_power_finishes_its_link() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
     cluster.run_until(lambda: bool(trace_events(cluster, "accepted")), limit_seconds=1.0)
@@ -469,5 +479,5 @@ def test_a_server_that_may_no_longer_propose_abandons_its_round(timer: Timer) ->
     server.replica.votes_from = 0
     server.replica.propose_next()
 
-    assert (sent(outbox), timers(outbox)) == ([], {})
-    assert sent(server.replica.take_outbox(), Prepare) != []
+    assert (sent_messages(outbox), timer_changes(outbox)) == ([], {})
+    assert sent_messages(server.replica.take_outbox(), Prepare) != []

@@ -17,12 +17,12 @@ from collections.abc import Mapping
 
 import pytest
 from immutables import Map
-from tests.chain.support import ManualReplica, events, refusals, sent
+from tests.chain.support import ManualReplica, events, refusals, sent_messages
 from tests.strategies.support import (
-    WITH_MASTER,
-    WITHOUT_MASTER,
+    STRATEGIES_WITH_MASTER,
+    STRATEGIES_WITHOUT_MASTER,
+    chosen_link_number,
     current_link_numbers,
-    link_of_call,
     result_of,
     trace_events,
 )
@@ -58,7 +58,7 @@ def new_cluster(
     backups: Mapping[PeerID, Backup],
     *,
     seed: int = 0,
-    strategies: tuple[str, ...] = WITH_MASTER,
+    strategies: tuple[str, ...] = STRATEGIES_WITH_MASTER,
     network_model: NetworkModel | None = None,
 ) -> SimulatedCluster:
     """Return three servers with empty disks, some of which have *backups*."""
@@ -77,7 +77,7 @@ def new_cluster(
 
 
 def replica_spec_with_backup(
-    backup: Backup | None, strategies: tuple[str, ...] = WITH_MASTER
+    backup: Backup | None, strategies: tuple[str, ...] = STRATEGIES_WITH_MASTER
 ) -> ReplicaSpec:
     composed_class = compose(strategies)
 
@@ -96,7 +96,7 @@ def all_have_restored(cluster: SimulatedCluster) -> bool:
 
 
 @pytest.mark.parametrize("uid", ["A", "B"])
-@pytest.mark.parametrize("strategies", [WITHOUT_MASTER, WITH_MASTER])
+@pytest.mark.parametrize("strategies", [STRATEGIES_WITHOUT_MASTER, STRATEGIES_WITH_MASTER])
 def test_all_servers_begin_with_the_backup_of_one(uid: str, strategies: tuple[str, ...]) -> None:
     cluster = new_cluster({uid: backup_of("old")}, strategies=strategies)
     cluster.start()
@@ -107,7 +107,7 @@ def test_all_servers_begin_with_the_backup_of_one(uid: str, strategies: tuple[st
     cluster.run_for(5.0)
 
     assert result_of(read) in ("old", "new")
-    assert link_of_call(write) >= FIRST_LINK_AFTER_RESTORE
+    assert chosen_link_number(write) >= FIRST_LINK_AFTER_RESTORE
     for server in cluster.live():
         replica = server.replica
         assert replica.snapshot.value == Map({"key": "new"})
@@ -178,7 +178,7 @@ def test_crashes_and_message_loss_during_a_restore_leave_one_chain(seed: int) ->
 
 def server_with_backup() -> ManualReplica:
     """Return a started server A that has a backup and an empty disk."""
-    server = ManualReplica(compose(WITHOUT_MASTER), empty_disk=True)
+    server = ManualReplica(compose(STRATEGIES_WITHOUT_MASTER), empty_disk=True)
     server.replica.backup = backup_of("old")
     server.start()
     return server
@@ -220,4 +220,4 @@ def test_a_restore_waits_for_servers_of_an_older_version() -> None:
     assert [event.text for event in events(outbox, EventKind.WAITING)] == [
         "cannot start a chain with servers of an older version: C"
     ]
-    assert sent(receive_no_chain_report(server, "C", release=RELEASE), Prepare) != []
+    assert sent_messages(receive_no_chain_report(server, "C", release=RELEASE), Prepare) != []

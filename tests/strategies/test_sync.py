@@ -15,20 +15,20 @@ from typing import Any
 
 import pytest
 from tests.chain.support import (
-    LEGACY_LINK_0,
-    MASTER_B,
+    LINK_0_WITHOUT_SETTINGS,
+    LINK_ELECTING_B,
     ManualReplica,
-    link_of,
+    link_with_updates,
     refusals,
-    sent,
+    sent_messages,
     stored_state,
-    timers,
-    write,
+    timer_changes,
+    write_update,
 )
 from tests.strategies.support import (
-    WITHOUT_MASTER,
+    STRATEGIES_WITHOUT_MASTER,
+    chosen_link_number,
     current_link_numbers,
-    link_of_call,
     message_counts,
     trace_events,
 )
@@ -56,14 +56,14 @@ SNAPSHOT = Snapshot(value="x")
 def test_a_server_that_joins_syncs_with_all() -> None:
     outbox = ManualReplica(Synchronization).start()
 
-    assert sent(outbox) == [("B", Sync(votes_from=0)), ("C", Sync(votes_from=0))]
-    assert timers(outbox) == {Timer.SYNC: 10.0}
+    assert sent_messages(outbox) == [("B", Sync(votes_from=0)), ("C", Sync(votes_from=0))]
+    assert timer_changes(outbox) == {Timer.SYNC: 10.0}
 
 
 def test_sync_reports_the_first_link_that_the_server_may_vote_on() -> None:
     outbox = ManualReplica(Synchronization, state=stored_state(votes_from=9)).start()
 
-    assert sent(outbox)[0] == ("B", Sync(votes_from=9))
+    assert sent_messages(outbox)[0] == ("B", Sync(votes_from=9))
 
 
 def test_a_single_server_sends_no_sync() -> None:
@@ -76,16 +76,16 @@ def test_a_server_syncs_with_one_random_peer_periodically() -> None:
 
     for _ in range(50):
         outbox = server.timeout(Timer.SYNC)
-        ((receiver, message),) = sent(outbox)
+        ((receiver, message),) = sent_messages(outbox)
         assert message == Sync(votes_from=0)
-        assert timers(outbox) == {Timer.SYNC: 10.0}
+        assert timer_changes(outbox) == {Timer.SYNC: 10.0}
         receivers.add(receiver)
 
     assert receivers == set("BCDE")
 
 
 def test_servers_send_a_sync_every_sync_seconds() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
 
     cluster.run_for(25.0)
@@ -102,7 +102,9 @@ def test_a_lagging_server_is_sent_a_snapshot() -> None:
 
     outbox = server.receive(Sync(votes_from=0), instance=4)
 
-    assert sent(outbox) == [("B", CatchUp(founding=LEGACY_LINK_0, snapshot=SNAPSHOT))]
+    assert sent_messages(outbox) == [
+        ("B", CatchUp(founding=LINK_0_WITHOUT_SETTINGS, snapshot=SNAPSHOT))
+    ]
     assert outbox.send[0].instance == 5
 
 
@@ -111,7 +113,7 @@ def test_a_server_ahead_is_asked_for_a_catch_up() -> None:
 
     outbox = server.receive(Sync(votes_from=0), instance=6)
 
-    assert sent(outbox) == [("B", Sync(votes_from=0))]
+    assert sent_messages(outbox) == [("B", Sync(votes_from=0))]
     assert outbox.send[0].instance == 5
 
 
@@ -127,7 +129,9 @@ def test_a_request_about_a_closed_link_triggers_a_catch_up_at_once(
 
     outbox = server.receive(message, instance=4)
 
-    assert sent(outbox) == [("B", CatchUp(founding=LEGACY_LINK_0, snapshot=SNAPSHOT))]
+    assert sent_messages(outbox) == [
+        ("B", CatchUp(founding=LINK_0_WITHOUT_SETTINGS, snapshot=SNAPSHOT))
+    ]
 
 
 @pytest.mark.parametrize(
@@ -158,8 +162,8 @@ def test_any_message_about_a_later_link_shows_that_we_are_behind(
 
     outbox = server.receive(message, instance=2)
 
-    assert sent(outbox) == [("B", Sync(votes_from=0))]
-    assert timers(outbox) == {Timer.CATCH_UP: 0.5}
+    assert sent_messages(outbox) == [("B", Sync(votes_from=0))]
+    assert timer_changes(outbox) == {Timer.CATCH_UP: 0.5}
 
 
 def test_requests_for_a_catch_up_are_rate_limited() -> None:
@@ -172,8 +176,8 @@ def test_requests_for_a_catch_up_are_rate_limited() -> None:
     server.timeout(Timer.CATCH_UP)
     later = server.receive(message, instance=2)
 
-    assert (sent(again), sent(by_sync)) == ([], [])
-    assert sent(later) == [("B", Sync(votes_from=0))]
+    assert (sent_messages(again), sent_messages(by_sync)) == ([], [])
+    assert sent_messages(later) == [("B", Sync(votes_from=0))]
 
 
 def test_other_timers_do_not_make_a_server_ask_again() -> None:
@@ -182,7 +186,7 @@ def test_other_timers_do_not_make_a_server_ask_again() -> None:
 
     server.timeout(Timer.RETRANSMIT)
 
-    assert sent(server.receive(Prepare(proposal_id=B2), instance=2)) == []
+    assert sent_messages(server.receive(Prepare(proposal_id=B2), instance=2)) == []
 
 
 # -------------------------------------------------------------------------------------- catching up
@@ -228,7 +232,7 @@ def test_a_catch_up_cannot_change_the_chain() -> None:
 
 
 def test_a_server_that_was_away_catches_up_when_it_returns() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.crash("C")
     for number in range(5):
@@ -243,7 +247,7 @@ def test_a_server_that_was_away_catches_up_when_it_returns() -> None:
 
 
 def test_an_idle_server_that_missed_a_link_learns_it_by_sync() -> None:
-    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
+    cluster = SimulatedCluster(strategies=STRATEGIES_WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.run_for(1.0)
     cluster.partition("AB", "C")
@@ -267,7 +271,7 @@ def test_a_proposer_that_is_behind_learns_and_then_gets_its_value_in() -> None:
     call = cluster.submit("C", ("SET", "y"))
     cluster.run_for(0.5)
 
-    assert link_of_call(call) == 2
+    assert chosen_link_number(call) == 2
     assert message_counts(cluster, since=2.0)["CatchUp"] >= 1
 
 
@@ -315,9 +319,9 @@ def test_no_round_begins_within_a_batch_of_decided_links() -> None:
     server.start()
     server.write("mine")
     replica: Any = server.replica
-    replica.respected_bid = MASTER_B
-    others = [link_of(write(text, client=text)) for text in "xy"]
-    links: tuple[Link, ...] = (MASTER_B, *others)
+    replica.respected_bid = LINK_ELECTING_B
+    others = [link_with_updates(write_update(text, client=text)) for text in "xy"]
+    links: tuple[Link, ...] = (LINK_ELECTING_B, *others)
 
     decided = Decided(
         links=tuple(DecidedLink(number=5 + offset, link=link) for offset, link in enumerate(links))

@@ -5,7 +5,7 @@ Tests of the thrifty strategy (a replica mixin): a proposer sends its Accept onl
 and timers that it caused. A ``founded`` cluster starts already bootstrapped.
 """
 
-from tests.chain.support import ManualReplica, sent
+from tests.chain.support import ManualReplica, sent_messages
 from tests.strategies.support import current_link_numbers, message_counts
 
 from composable_paxos import LOWEST, Accept, Promise, ProposalID
@@ -25,7 +25,9 @@ def accept_receivers_after_promises(server: ManualReplica, *acceptors: str) -> l
         promise = Promise(
             acceptor=uid, proposal_id=ProposalID(2, "A"), accepted_id=LOWEST, accepted_value=None
         )
-        receivers += [receiver for receiver, _ in sent(server.receive(promise, sender=uid), Accept)]
+        receivers += [
+            receiver for receiver, _ in sent_messages(server.receive(promise, sender=uid), Accept)
+        ]
     return receivers
 
 
@@ -36,7 +38,7 @@ def test_only_servers_that_promised_get_the_accept() -> None:
 
     assert accept_receivers_after_promises(server, "D", "B") == ["B", "D"]
 
-    repeated = sent(server.timeout(Timer.RETRANSMIT), Accept)
+    repeated = sent_messages(server.timeout(Timer.RETRANSMIT), Accept)
     assert [uid for uid, _ in repeated] == ["B", "C", "D", "E"]
 
 

@@ -22,12 +22,12 @@ import pytest
 from tests.chain.support import (
     CHAIN_ID,
     CLUSTER_CONFIG,
-    LEGACY_LINK_0,
+    LINK_0_WITHOUT_SETTINGS,
     ManualReplica,
-    sent,
+    sent_messages,
     stored_state,
 )
-from tests.strategies.support import WITH_MASTER, WITHOUT_MASTER, result_of
+from tests.strategies.support import STRATEGIES_WITH_MASTER, STRATEGIES_WITHOUT_MASTER, result_of
 
 from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.links import Founding, Snapshot
@@ -36,7 +36,7 @@ from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
 TEXTBOOK = strategy_names(master=False, without=[SHORTCUTS])
-EARLIER_LINK_0 = replace(LEGACY_LINK_0, chain_id="earlier")
+EARLIER_LINK_0 = replace(LINK_0_WITHOUT_SETTINGS, chain_id="earlier")
 
 
 def cluster_grown_from_a(strategies: tuple[str, ...]) -> SimulatedCluster:
@@ -64,7 +64,9 @@ def lose_disk(cluster: SimulatedCluster) -> None:
 
 
 @pytest.mark.no_coverage
-@pytest.mark.parametrize("strategies", [TEXTBOOK, WITHOUT_MASTER, WITH_MASTER])
+@pytest.mark.parametrize(
+    "strategies", [TEXTBOOK, STRATEGIES_WITHOUT_MASTER, STRATEGIES_WITH_MASTER]
+)
 def test_first_member_that_lost_its_disk_rejoins_the_grown_cluster(
     strategies: tuple[str, ...],
 ) -> None:
@@ -80,7 +82,7 @@ def test_first_member_that_lost_its_disk_rejoins_the_grown_cluster(
 
 @pytest.mark.no_coverage
 def test_first_member_that_hears_of_its_earlier_chain_too_late_halts() -> None:
-    cluster = cluster_grown_from_a(WITHOUT_MASTER)
+    cluster = cluster_grown_from_a(STRATEGIES_WITHOUT_MASTER)
     # For a while there are two chains.
     cluster.invariants.on_violation = cluster.invariants.votes.on_violation = lambda _: None
     cluster.crash("B")
@@ -100,7 +102,7 @@ def test_second_chain_stays_stopped_after_a_restart() -> None:
     save = receive_report_from_d(member_of_chain(), "ADE").save
     assert save is not None
 
-    server = ManualReplica(compose(WITHOUT_MASTER), servers="A", state=save.state)
+    server = ManualReplica(compose(STRATEGIES_WITHOUT_MASTER), servers="A", state=save.state)
     server.start()
 
     assert not server.replica.may_propose()
@@ -108,7 +110,9 @@ def test_second_chain_stays_stopped_after_a_restart() -> None:
     assert server.replica.may_propose()
 
 
-def member_of_chain(servers: str = "A", founding: Founding = LEGACY_LINK_0) -> ManualReplica:
+def member_of_chain(
+    servers: str = "A", founding: Founding = LINK_0_WITHOUT_SETTINGS
+) -> ManualReplica:
     """Return A, in a chain of *servers*."""
     members = tuple(member for member in CLUSTER_CONFIG.members if member.uid in servers)
     snapshot = Snapshot(charter=replace(CLUSTER_CONFIG, members=members))
@@ -154,7 +158,7 @@ def test_only_a_minority_of_an_unknown_peers_chain_halts(
 
 def test_after_a_recovery_the_predecessor_halts_and_not_the_successor() -> None:
     """Neither chain was bootstrapped by mistake, so neither server gives up its membership."""
-    successor = member_of_chain(founding=replace(LEGACY_LINK_0, succeeds="earlier"))
+    successor = member_of_chain(founding=replace(LINK_0_WITHOUT_SETTINGS, succeeds="earlier"))
     predecessor = member_of_chain()
 
     assert receive_report_from_d(successor, "ADE").halt is None
@@ -172,8 +176,8 @@ def test_unknown_peer_is_probed_until_it_has_answered() -> None:
     receive_report_from_d(server, "DEF")
     second = server.receive(position_request, sender="D", chain_id="earlier")
 
-    assert [len(sent(outbox, WhereAreYou)) for outbox in (first, second)] == [1, 0]
-    ((_, position_report),) = sent(second, IAmAt)
+    assert [len(sent_messages(outbox, WhereAreYou)) for outbox in (first, second)] == [1, 0]
+    ((_, position_report),) = sent_messages(second, IAmAt)
     assert isinstance(position_report, IAmAt)
     assert position_report.voters == ("A",)
 
@@ -185,7 +189,7 @@ def test_unknown_peer_is_probed_again_when_it_reports_another_chain(chain_id: st
 
     outbox = server.receive(WhereAreYou(birth="birth-of-D"), sender="D", chain_id=chain_id)
 
-    assert len(sent(outbox, WhereAreYou)) == 1
+    assert len(sent_messages(outbox, WhereAreYou)) == 1
 
 
 @pytest.mark.parametrize("link, asks", [(9, True), (5, False)])
@@ -196,7 +200,7 @@ def test_server_that_was_away_asks_a_member_added_since(link: int, asks: bool) -
     outbox = server.receive(WhereAreYou(birth="birth-of-D"), sender="D", instance=link)
 
     # A Sync reports the sender's position, so that a peer that is ahead helps it to catch up.
-    assert sent(outbox, Sync) == [("D", Sync(votes_from=0))] * asks
+    assert sent_messages(outbox, Sync) == [("D", Sync(votes_from=0))] * asks
 
 
 def test_a_member_that_hears_no_voter_asks_the_others_in_its_configuration() -> None:

@@ -17,7 +17,7 @@ from dataclasses import replace
 
 import pytest
 from immutables import Map
-from tests.chain.support import CLUSTER_CONFIG, LEGACY_LINK_0, ManualReplica, stored_state
+from tests.chain.support import CLUSTER_CONFIG, LINK_0_WITHOUT_SETTINGS, ManualReplica, stored_state
 from tests.chain.test_versions import CounterByTen
 
 from multipaxos.chain.effects import Timer
@@ -46,7 +46,7 @@ def member(config: Charter = VERSION_2_CONFIG) -> ManualReplica:
 
 
 def receive_releases(
-    server: ManualReplica, founding: Founding | None = LEGACY_LINK_0, **releases: int
+    server: ManualReplica, founding: Founding | None = LINK_0_WITHOUT_SETTINGS, **releases: int
 ) -> None:
     """Let peers report their *releases*."""
     for uid, release in releases.items():
@@ -167,14 +167,14 @@ def test_one_server_can_pin_the_version_for_all(is_pinned: bool, release: int) -
     )
     server.replica.holds_version = is_pinned
 
-    assert reported_release(server, LEGACY_LINK_0.chain_id) == release
+    assert reported_release(server, LINK_0_WITHOUT_SETTINGS.chain_id) == release
 
 
 def test_a_server_that_lost_its_disk_still_pins_the_version() -> None:
     server = ManualReplica(REPLICA_CLASS, empty_disk=True)
     server.replica.holds_version = True
 
-    assert reported_release(server, LEGACY_LINK_0.chain_id) == 2
+    assert reported_release(server, LINK_0_WITHOUT_SETTINGS.chain_id) == 2
     assert reported_release(server, "") == RELEASE
 
 

@@ -22,7 +22,7 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.chain.messages import (
-    SHARED_MESSAGES,
+    CORE_MESSAGES,
     Answered,
     CatchUp,
     ChainMessage,
@@ -182,7 +182,7 @@ def test_only_a_success_is_ok(result: Result, expected: str) -> None:
 
 
 def test_every_message_type_has_a_test_case() -> None:
-    assert {type(message) for message, _ in MESSAGES} >= {*SHARED_MESSAGES, SnapshotPart, FetchPart}
+    assert {type(message) for message, _ in MESSAGES} >= {*CORE_MESSAGES, SnapshotPart, FetchPart}
 
 
 def test_control_characters_in_proposal_ids_are_escaped() -> None:

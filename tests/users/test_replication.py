@@ -199,7 +199,7 @@ def test_a_long_file_reaches_a_server_without_state(tmp_path: Path) -> None:
     many = {"admin": ADMIN, "many": User(read=tuple(f"{n:0100}" for n in range(2000)))}
     large_file = with_new_stamp(format_users_file(many), old_text=OLD_FILE, now_milliseconds=NOW_MS)
     cluster = ClusterWithUserFiles(tmp_path, {"AB": large_file, "C": OLD_FILE})
-    cluster.forget_links()
+    cluster.discard_recent_links()
 
     cluster.restart("C", state=None)
     cluster.run_until_serving()

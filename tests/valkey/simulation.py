@@ -37,8 +37,8 @@ from multipaxos.valkey.stored_format import (
 from multipaxos.valkey.stored_log import StoredLog
 from multipaxos.valkey.tasks import until_one_ends
 
-KEYS = StorageKeys("test")
-HOP_SECONDS = 0.002  # One-way network latency.
+LOG_KEY_NAMES = StorageKeys("test")
+NETWORK_DELAY_SECONDS = 0.002  # One-way network latency.
 TIMEOUT_SECONDS = 30
 
 
@@ -111,12 +111,12 @@ class FakeClusterClient:
         return await self._call(lambda: simulation.apply(watched, commands), timeout_seconds)
 
     async def _call(self, action: Callable[[], Any], seconds: float) -> Any:
-        await asyncio.sleep(HOP_SECONDS)
+        await asyncio.sleep(NETWORK_DELAY_SECONDS)
         if self.is_partitioned:
             await asyncio.sleep(seconds)
             raise NotReachableError("it is cut off")
         result = action()
-        await asyncio.sleep(HOP_SECONDS)
+        await asyncio.sleep(NETWORK_DELAY_SECONDS)
         return result
 
 
@@ -132,7 +132,7 @@ class ModelValkey:
         self.keys: dict[str, str] = {}
         self.is_primary = self.is_busy = False
         self.unresponsive_seconds = 0
-        self.seconds_of_writes = 0.0
+        self.write_execution_seconds = 0.0
         self.values = {
             "maxmemory": "0",
             "maxmemory-policy": "allkeys-lru",
@@ -185,13 +185,13 @@ class ModelValkey:
         return ReplicationStream(_replication_connection(self._stream), offset)
 
     async def offset(self) -> int:
-        await asyncio.sleep(HOP_SECONDS / 10)
+        await asyncio.sleep(NETWORK_DELAY_SECONDS / 10)
         while self.is_busy:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
         return self._offset
 
     async def dump(self) -> RdbDownload:
-        await asyncio.sleep(HOP_SECONDS)
+        await asyncio.sleep(NETWORK_DELAY_SECONDS)
         reader = asyncio.StreamReader()
         file = _encode_transaction(self.keys)
         reader.feed_data(file)
@@ -208,7 +208,7 @@ class ModelValkey:
         self.values |= values
 
     async def write_seconds(self) -> float:
-        return self.seconds_of_writes
+        return self.write_execution_seconds
 
     async def ping_outside_replicas(self) -> None:
         """Do nothing: the model has no replicas besides the keeper."""
@@ -294,7 +294,7 @@ class KeeperSimulation:
 
     @property
     def log_head(self) -> LogHead:
-        return decode_head(self.keys.get(KEYS.head), KEYS.head) or LogHead()
+        return decode_head(self.keys.get(LOG_KEY_NAMES.head), LOG_KEY_NAMES.head) or LogHead()
 
     def start_host(self) -> KeeperHost:
         """Return a new host, once it is the primary or a ready standby."""
@@ -317,7 +317,7 @@ class KeeperSimulation:
         self.run_until(lambda: replies)
         return replies[0]
 
-    def reload_on_new_host(self) -> dict[str, str]:
+    def data_after_replacing_all_hosts(self) -> dict[str, str]:
         """Kill all hosts, and return the keys at a new one."""
         for host in [*self.hosts]:
             self.kill(host)
@@ -337,7 +337,7 @@ class KeeperSimulation:
         began = self.loop.now
         while not condition():
             assert self.loop.now < began + seconds_max, [host.log_lines for host in self.hosts]
-            self.run(HOP_SECONDS if self.loop.now < began + 0.3 else 0.05)
+            self.run(NETWORK_DELAY_SECONDS if self.loop.now < began + 0.3 else 0.05)
         return self.loop.now - began
 
     def close(self) -> None:

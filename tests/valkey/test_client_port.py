@@ -13,9 +13,9 @@ from tests.valkey.simulation import KeeperHost, KeeperSimulation
 from multipaxos.valkey.client_port import (
     DENIED,
     HELD_BYTES_MAX,
-    ClientConnection,
     KeeperPort,
     PipedConnection,
+    ValkeyClientConnection,
     ValkeyConnection,
 )
 
@@ -53,7 +53,7 @@ class FakeTransport:
 @pytest.fixture(autouse=True)
 def _no_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
     async def dial(
-        _port: KeeperPort, client: ClientConnection, _primary: object, gate: Any
+        _port: KeeperPort, client: ValkeyClientConnection, _primary: object, gate: Any
     ) -> PipedConnection:
         upstream = ValkeyConnection(client, gate) if gate else PipedConnection()
         upstream.connection_made(FakeTransport())
@@ -64,7 +64,7 @@ def _no_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def connect(simulation: KeeperSimulation, host: KeeperHost, address: str = "127.0.0.1") -> Any:
     """Connect a client from *address*. The result's ``counterpart`` is the upstream connection."""
-    client = ClientConnection(host.port)
+    client = ValkeyClientConnection(host.port)
     simulation.loop.call_soon(client.connection_made, FakeTransport(address))
     simulation.run(0.1)
     return client

@@ -17,14 +17,14 @@ from pathlib import Path
 
 import pytest
 from tests.valkey.simulation import (
-    KEYS,
+    LOG_KEY_NAMES,
     FakeClusterClient,
     KeeperHost,
     KeeperSimulation,
     quota_bytes,
 )
 
-from multipaxos.valkey.deletion_recovery import advice_from_notice, is_other_file
+from multipaxos.valkey.deletion_recovery import advice_from_notice, has_other_offset_than_notice
 from multipaxos.valkey.replication import RdbFile
 from multipaxos.valkey.snapshots import REPLAY_SECONDS_MIN
 from multipaxos.valkey.stored_format import EMPTY_RDB, FAILOVER_SECONDS
@@ -51,18 +51,18 @@ def test_snapshot_that_cannot_be_loaded_replaces_nothing(simulation: KeeperSimul
     primary = simulation.start_host()
     keys = simulation.write(primary, unloadable=1)
 
-    primary.valkey.seconds_of_writes = 2 * REPLAY_SECONDS_MIN
+    primary.valkey.write_execution_seconds = 2 * REPLAY_SECONDS_MIN
     simulation.run_until(lambda: primary.keeper.counts["failed_snapshots"] > 2)
 
     assert simulation.log_head.snapshot.offset == 0
-    assert simulation.reload_on_new_host() == keys
+    assert simulation.data_after_replacing_all_hosts() == keys
 
 
 def test_costly_writes_make_one_snapshot_due(simulation: KeeperSimulation) -> None:
     primary = simulation.start_host()
     simulation.write(primary, a=1)
 
-    primary.valkey.seconds_of_writes = 2 * REPLAY_SECONDS_MIN
+    primary.valkey.write_execution_seconds = 2 * REPLAY_SECONDS_MIN
     simulation.run(5)
     simulation.write(primary, a=2)
     simulation.run(5)
@@ -79,7 +79,7 @@ def test_standby_that_cannot_apply_the_log_gets_a_snapshot(simulation: KeeperSim
 
     assert standby.keeper.why_not_ready() is None
     assert primary.keeper.counts["snapshots"] == 1
-    assert simulation.reload_on_new_host() == keys
+    assert simulation.data_after_replacing_all_hosts() == keys
 
 
 def test_standby_that_always_fails_gets_ever_fewer_snapshots(simulation: KeeperSimulation) -> None:
@@ -105,7 +105,7 @@ def test_planned_stop_stores_a_snapshot_unless_it_hands_over(
     simulation.loop.run_until_complete(primary.keeper.stop())
 
     assert (simulation.log_head.snapshot.offset == simulation.log_head.offset) != has_standby
-    assert simulation.reload_on_new_host() == keys
+    assert simulation.data_after_replacing_all_hosts() == keys
 
 
 def test_log_that_nobody_can_apply_leads_to_advice_to_repair(simulation: KeeperSimulation) -> None:
@@ -129,7 +129,7 @@ def test_keeper_of_a_frozen_valkey_is_not_ready(simulation: KeeperSimulation) ->
 # ------------------------------------------------------------------------------------- deleted keys
 
 
-@pytest.mark.parametrize("key", [KEYS.snapshot_chunk(0), KEYS.log_chunk(2)])
+@pytest.mark.parametrize("key", [LOG_KEY_NAMES.snapshot_chunk(0), LOG_KEY_NAMES.log_chunk(2)])
 def test_primary_stores_the_data_again_if_some_keys_are_gone(
     simulation: KeeperSimulation, key: bytes
 ) -> None:
@@ -141,7 +141,7 @@ def test_primary_stores_the_data_again_if_some_keys_are_gone(
     simulation.run(5)
 
     assert primary.keeper.counts["deletions"] == 1
-    assert simulation.reload_on_new_host() == keys
+    assert simulation.data_after_replacing_all_hosts() == keys
 
 
 def test_keepers_save_their_data_if_all_keys_are_gone(
@@ -157,7 +157,7 @@ def test_keepers_save_their_data_if_all_keys_are_gone(
     add_host(simulation)
     simulation.run(10)
 
-    assert KEYS.head not in simulation.keys
+    assert LOG_KEY_NAMES.head not in simulation.keys
     assert len([*tmp_path.rglob("*.rdb")]) == 2
     (path,) = {Path(host.keeper.why_not_ready().split()[-1]) for host in simulation.hosts}
     with path.open("rb") as file:
@@ -165,7 +165,7 @@ def test_keepers_save_their_data_if_all_keys_are_gone(
         simulation.loop.run_until_complete(term.replace_all(RdbFile(file, path.stat().st_size)))
     simulation.run(5)
     assert [host.valkey.keys for host in simulation.hosts] == [keys] * 3
-    assert KEYS.deletion_notice not in simulation.keys
+    assert LOG_KEY_NAMES.deletion_notice not in simulation.keys
 
 
 def recommended_file_contents(host: KeeperHost) -> str:
@@ -211,12 +211,15 @@ def test_restarted_keeper_knows_that_it_has_the_last_copy(
     host = add_host(simulation)
     simulation.run(10)
 
-    assert (recommended_file_contents(host), KEYS.head in simulation.keys) == ("a=1\n", False)
-    assert b"--import" in simulation.keys[KEYS.deletion_notice]
+    assert (recommended_file_contents(host), LOG_KEY_NAMES.head in simulation.keys) == (
+        "a=1\n",
+        False,
+    )
+    assert b"--import" in simulation.keys[LOG_KEY_NAMES.deletion_notice]
     simulation.kill(host)
     next(tmp_path.rglob("*.rdb")).unlink()
     simulation.keys = {}
-    assert simulation.reload_on_new_host() == {}
+    assert simulation.data_after_replacing_all_hosts() == {}
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
@@ -251,7 +254,7 @@ def test_standby_that_stops_saves_its_data_only_if_a_key_is_gone(
     simulation.loop.run_until_complete(first.keeper.stop())
     assert not [*tmp_path.rglob("*.rdb")]
     simulation.kill(primary)
-    del simulation.keys[KEYS.snapshot_chunk(0)]
+    del simulation.keys[LOG_KEY_NAMES.snapshot_chunk(0)]
     simulation.loop.run_until_complete(second.keeper.stop())
 
     assert [path.read_text() for path in tmp_path.rglob("*.rdb")] == ["a=1\n"]
@@ -262,8 +265,8 @@ def test_deletion_notice_and_files_of_release_0_9_0_are_understood() -> None:
     notice = b"00000000000000000042 to store the data again, run on a: keeper --import x"
 
     assert advice_from_notice(notice) == "to store the data again, run on a: keeper --import x"
-    assert not is_other_file("default-20261231T120000Z-42.rdb", notice)
-    assert is_other_file("default-20261231T120000Z-41.rdb", notice)
+    assert not has_other_offset_than_notice("default-20261231T120000Z-42.rdb", notice)
+    assert has_other_offset_than_notice("default-20261231T120000Z-41.rdb", notice)
 
 
 def test_planned_stop_waits_for_a_long_command(simulation: KeeperSimulation) -> None:
@@ -282,12 +285,12 @@ def test_planned_stop_waits_for_a_long_command(simulation: KeeperSimulation) -> 
 
 def test_keys_without_a_log_head_are_not_overwritten(simulation: KeeperSimulation) -> None:
     simulation.kill(simulation.start_host())
-    del simulation.keys[KEYS.head]
+    del simulation.keys[LOG_KEY_NAMES.head]
 
     host = add_host(simulation)
     simulation.run(10)
 
-    assert KEYS.head not in simulation.keys
+    assert LOG_KEY_NAMES.head not in simulation.keys
     assert "restore a backup" in host.keeper.why_not_ready()
 
 
@@ -303,14 +306,14 @@ def test_keeper_that_cannot_save_keeps_its_valkey(
     simulation.run(30)
 
     assert primary.valkey.keys == keys
-    assert b"cannot save" in simulation.keys[KEYS.deletion_notice]
+    assert b"cannot save" in simulation.keys[LOG_KEY_NAMES.deletion_notice]
     stopping = simulation.loop.create_task(primary.keeper.stop())
     simulation.run(60)
     assert not stopping.done()
     simulation.hosts.remove(primary)
     blocking_file.unlink()
     simulation.run_until(stopping.done)
-    assert b"--import" in simulation.keys[KEYS.deletion_notice]
+    assert b"--import" in simulation.keys[LOG_KEY_NAMES.deletion_notice]
 
 
 @pytest.mark.parametrize("has_log", [False, True])
@@ -324,7 +327,7 @@ def test_keeper_that_stops_right_after_a_deletion_saves_first(
     simulation.keys = {}
     simulation.loop.run_until_complete(primary.keeper.stop())
 
-    assert b"--import" in simulation.keys[KEYS.deletion_notice]
+    assert b"--import" in simulation.keys[LOG_KEY_NAMES.deletion_notice]
     simulation.kill(primary)
 
 
@@ -337,7 +340,7 @@ def test_overwritten_log_head_counts_as_deleted(
     simulation.write(primary, a=1)
     simulation.run(1)
 
-    simulation.keys[KEYS.head] = b""
+    simulation.keys[LOG_KEY_NAMES.head] = b""
     simulation.run(10)
 
     assert all("--import" in host.keeper.why_not_ready() for host in simulation.hosts)
@@ -450,7 +453,7 @@ def test_reads_and_failovers_work_in_a_full_cluster(simulation: KeeperSimulation
     del simulation.keys[b"other"]
     simulation.run(5)
     assert standby.port.gate.quota.refusal is None
-    assert simulation.reload_on_new_host() == {"a": "1"}
+    assert simulation.data_after_replacing_all_hosts() == {"a": "1"}
 
 
 def test_emptied_valkey_gets_rid_of_a_log_beyond_the_quota(simulation: KeeperSimulation) -> None:
@@ -484,7 +487,7 @@ def test_evictions_caused_by_the_quota_guard_are_never_replicated(
     primary.send_request(long="")
     simulation.run(5)
 
-    assert simulation.reload_on_new_host() == keys
+    assert simulation.data_after_replacing_all_hosts() == keys
 
 
 def test_write_in_flight_at_the_quota_may_use_the_reserve(simulation: KeeperSimulation) -> None:

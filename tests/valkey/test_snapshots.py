@@ -47,7 +47,7 @@ def test_endless_writes_take_bounded_space(simulation: KeeperSimulation) -> None
     assert primary.keeper.counts["snapshots"] >= 3
     assert max(sizes) < 2 * LOG_BYTES_MIN + BALLAST_BYTES
     assert standby.keeper.counts["starts"] == 1  # Its Valkey was never restarted.
-    assert simulation.reload_on_new_host() == keys
+    assert simulation.data_after_replacing_all_hosts() == keys
 
 
 def test_snapshot_in_the_middle_of_a_log_chunk_repeats_no_write(
@@ -62,7 +62,7 @@ def test_snapshot_in_the_middle_of_a_log_chunk_repeats_no_write(
     keys = simulation.write(primary)
 
     assert simulation.log_head.snapshot.log_start.offset < simulation.log_head.snapshot.offset
-    assert simulation.reload_on_new_host() == keys
+    assert simulation.data_after_replacing_all_hosts() == keys
 
 
 def test_appends_overtake_a_snapshot_upload(simulation: KeeperSimulation) -> None:
@@ -76,7 +76,7 @@ def test_appends_overtake_a_snapshot_upload(simulation: KeeperSimulation) -> Non
     keys = simulation.write(primary, a=1)
 
     assert before < simulation.log_head.parts.staged <= before + 3
-    assert simulation.reload_on_new_host() == keys
+    assert simulation.data_after_replacing_all_hosts() == keys
     simulation.run(5)
     assert quota_bytes(simulation.keys) < 1.5 * LOG_BYTES_MIN
 
@@ -86,7 +86,7 @@ def test_full_store_can_be_emptied(simulation: KeeperSimulation) -> None:
     keys = write_until_full(simulation, simulation.start_host())
     assert quota_bytes(simulation.keys) < 4 * MIB
 
-    assert simulation.reload_on_new_host() == keys
+    assert simulation.data_after_replacing_all_hosts() == keys
     (primary,) = simulation.hosts
     assert primary.valkey.is_full
     simulation.write(primary, **dict.fromkeys(keys, ""))
@@ -107,7 +107,7 @@ def test_quota_that_others_have_used_up_loses_nothing(simulation: KeeperSimulati
     simulation.run(3)
 
     assert not primary.valkey.is_full
-    assert simulation.reload_on_new_host() == keys != {}
+    assert simulation.data_after_replacing_all_hosts() == keys != {}
 
 
 def test_write_that_never_fits_ends_the_term(simulation: KeeperSimulation) -> None:
@@ -138,7 +138,7 @@ def test_snapshot_that_does_not_fit_stops_growth(simulation: KeeperSimulation) -
     simulation.run(5)
 
     assert not primary.valkey.is_full
-    assert "copy" in simulation.reload_on_new_host()
+    assert "copy" in simulation.data_after_replacing_all_hosts()
 
 
 def test_rdb_file_older_than_the_log_is_not_used_as_a_snapshot(
@@ -156,4 +156,4 @@ def test_rdb_file_older_than_the_log_is_not_used_as_a_snapshot(
     keys = simulation.write(primary, long="x" * LOG_BYTES_MIN)
     simulation.run_until(lambda: primary.keeper.counts["snapshots"])
 
-    assert simulation.reload_on_new_host() == keys
+    assert simulation.data_after_replacing_all_hosts() == keys

@@ -13,8 +13,8 @@ import io
 
 import pytest
 from tests.valkey.simulation import (
-    HOP_SECONDS,
-    KEYS,
+    LOG_KEY_NAMES,
+    NETWORK_DELAY_SECONDS,
     FakeClusterClient,
     KeeperHost,
     KeeperSimulation,
@@ -32,7 +32,7 @@ PRIMARY = PrimaryEndpoint(host="host", port=1)
 def begin_term(simulation: KeeperSimulation, primary: PrimaryEndpoint | None = PRIMARY) -> Term:
     """Begin a term that succeeds the stored term, if any. An import has no *primary*."""
     stored_log = StoredLog(FakeClusterClient(simulation).connect, "test", KeeperHost)  # type: ignore[arg-type]
-    log_head = simulation.log_head if KEYS.head in simulation.keys else None
+    log_head = simulation.log_head if LOG_KEY_NAMES.head in simulation.keys else None
     return simulation.loop.run_until_complete(Term.begin(stored_log, log_head, primary))
 
 
@@ -81,7 +81,7 @@ def test_a_write_of_its_own_term_does_not_fence_a_read(simulation: KeeperSimulat
 
     async def overlap() -> None:
         writing = asyncio.create_task(term.heartbeat())
-        await asyncio.sleep(HOP_SECONDS / 2)
+        await asyncio.sleep(NETWORK_DELAY_SECONDS / 2)
         await term.confirm()
         await writing
 
@@ -107,11 +107,11 @@ def test_only_a_primary_removes_the_deletion_notice(
     simulation: KeeperSimulation, primary: PrimaryEndpoint | None
 ) -> None:
     """An import may still fail after its term has begun."""
-    simulation.keys[KEYS.deletion_notice] = b"note"
+    simulation.keys[LOG_KEY_NAMES.deletion_notice] = b"note"
 
     begin_term(simulation, primary)
 
-    assert (KEYS.deletion_notice in simulation.keys) == (primary is None)
+    assert (LOG_KEY_NAMES.deletion_notice in simulation.keys) == (primary is None)
 
 
 def test_an_import_that_does_not_fit_leaves_no_chunks(simulation: KeeperSimulation) -> None:
@@ -122,5 +122,5 @@ def test_an_import_that_does_not_fit_leaves_no_chunks(simulation: KeeperSimulati
     with pytest.raises(ClusterFullError):
         simulation.loop.run_until_complete(term.replace_all(RdbFile(io.BytesIO(bytes(size)), size)))
 
-    assert KEYS.snapshot_chunk(0) not in simulation.keys
+    assert LOG_KEY_NAMES.snapshot_chunk(0) not in simulation.keys
     assert not simulation.log_head.parts.incomplete

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import closing
 
 import pytest
-from tests.valkey.simulation import KEYS, TIMEOUT_SECONDS, KeeperSimulation
+from tests.valkey.simulation import LOG_KEY_NAMES, TIMEOUT_SECONDS, KeeperSimulation
 from tools.valkey_storm.odd_keeper import BUGS
 
 from multipaxos.valkey.primary import BATCH_CLIENTS_MIN, BATCH_WAIT_SECONDS, UNLOGGED_BYTES_MAX
@@ -33,7 +33,7 @@ def test_reply_waits_for_the_log(simulation: KeeperSimulation) -> None:
     primary.cluster_client.is_partitioned = False
     simulation.run_until(lambda: read)
 
-    assert write == read == [simulation.reload_on_new_host()] == [{"a": "1"}]
+    assert write == read == [simulation.data_after_replacing_all_hosts()] == [{"a": "1"}]
 
 
 def test_concurrent_writes_share_an_append_and_a_single_write_still_completes(
@@ -102,7 +102,9 @@ def test_partly_logged_transaction_is_discarded(simulation: KeeperSimulation) ->
     simulation.kill(primary)
     simulation.run_until(lambda: standby.is_primary)
 
-    assert simulation.write(standby, c=1) == simulation.reload_on_new_host() == {"c": "1"}
+    assert (
+        simulation.write(standby, c=1) == simulation.data_after_replacing_all_hosts() == {"c": "1"}
+    )
     assert max(map(len, simulation.keys.values())) < CHUNK_BYTES
 
 
@@ -166,7 +168,7 @@ def test_write_without_a_reply_is_logged(simulation: KeeperSimulation) -> None:
     primary.valkey.write(a=1)
     simulation.run(1)
 
-    assert simulation.reload_on_new_host() == {"a": "1"}
+    assert simulation.data_after_replacing_all_hosts() == {"a": "1"}
 
 
 def test_clients_wait_while_the_log_lags(simulation: KeeperSimulation) -> None:
@@ -208,10 +210,10 @@ def test_restore_rolls_back_all_keepers(simulation: KeeperSimulation, lag: str) 
 def test_missing_key_is_reported(simulation: KeeperSimulation) -> None:
     primary = simulation.start_host()
     simulation.write(primary, a=1)
-    del simulation.keys[KEYS.log_chunk(simulation.log_head.pieces.end - 1)]
+    del simulation.keys[LOG_KEY_NAMES.log_chunk(simulation.log_head.pieces.end - 1)]
 
     with pytest.raises(AssertionError, match="the log that it needs next is gone"):
-        simulation.reload_on_new_host()
+        simulation.data_after_replacing_all_hosts()
 
 
 def violations_in_random_run(seed: int) -> list[str]:
@@ -247,7 +249,7 @@ def violations_in_random_run(seed: int) -> list[str]:
         return (
             recovery_problems
             or _violations(requests)
-            or _violations([(highest_seen, [simulation.reload_on_new_host()])])
+            or _violations([(highest_seen, [simulation.data_after_replacing_all_hosts()])])
         )
 
 

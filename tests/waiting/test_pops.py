@@ -5,7 +5,7 @@ A waiter is a blocked client. It waits at its own server, which proposes a pop o
 is available. If the client disconnects, the server withdraws the pop or pushes the element back.
 
 The servers A, B and C run in virtual time. ``ask`` returns a command's reply, and ``read`` returns
-all replies so far. ``forget_links`` forces a lagging server to catch up from a snapshot.
+all replies so far. ``discard_recent_links`` forces a lagging server to catch up from a snapshot.
 ``MULTIPAXOS PROPOSE`` sends a command with a client id and sequence number, to deduplicate retries.
 """
 
@@ -103,7 +103,7 @@ def test_a_snapshot_wakes_waiters(cluster: Cluster) -> None:
     cluster.cut_off.add(lagging)
     cluster.ask("RPUSH q x")
     cluster.ask("SET k v")
-    cluster.forget_links()
+    cluster.discard_recent_links()
 
     cluster.cut_off.clear()
     cluster.run(3)
@@ -316,7 +316,7 @@ def test_a_popped_element_reaches_its_client_after_a_snapshot_catch_up(
     clients = [cluster.connect(follower, *pop.splitlines()) for _ in range(2)]
     cluster.run()
     cluster.ask("SET k v")
-    cluster.forget_links()
+    cluster.discard_recent_links()
 
     cluster.cannot_receive.clear()
     cluster.run(3)
@@ -462,7 +462,7 @@ def test_a_pop_with_an_unknown_outcome_is_pushed_back_when_its_server_returns(
     assert client.read()[0].startswith("-UNKNOWN")
     assert cluster.ask("DEL q") == 0
     if needs_snapshot:
-        cluster.forget_links()
+        cluster.discard_recent_links()
 
     cluster.cannot_receive.clear()
     cluster.run(5)
@@ -549,7 +549,7 @@ def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: 
     with Cluster(tmp_path, has_master=seed > 0, seed=seed) as cluster:
 
         def forget_links() -> None:
-            cluster.forget_links()
+            cluster.discard_recent_links()
             cluster.reactor.callLater(0.05, forget_links)
 
         if seed % 2:

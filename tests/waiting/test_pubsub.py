@@ -2,7 +2,7 @@
 Tests Pub/Sub: a subscriber gets each message once and in the chain's order, or is disconnected.
 
 The servers A, B and C run in virtual time. ``ask`` returns a command's reply, and ``read`` returns
-all replies so far. ``forget_links`` forces a lagging server to catch up from a snapshot.
+all replies so far. ``discard_recent_links`` forces a lagging server to catch up from a snapshot.
 
 Of the ``MULTIPAXOS`` subcommands, ``PROPOSE`` sends a command with a request id, ``RULES SET``
 changes a replicated setting, and ``WATCH`` streams key changes from a link number (``instance``).
@@ -17,7 +17,7 @@ from harness.virtual.cluster import Cluster
 from multipaxos.chain.messages import Envelope, Forward
 from multipaxos.front_end.port import channels, connection
 from multipaxos.loop import time_slices
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import pack_pipeline
 
 MEGABYTE = "x" * 2**20
 SET_AND_PUBLISH_SCRIPT = (
@@ -34,7 +34,7 @@ def received_messages(client: Client) -> list[Any]:
 def publish_at(cluster: Cluster, uid: str, *messages: tuple[str, str]) -> None:
     """Hand *messages* to the channels of the server *uid*, as a link would."""
     server, commands = cluster.servers[uid], [("PUBLISH", *message) for message in messages]
-    server.port.channels.publish(server.replica.machine, [pack(commands, reads=False)])
+    server.port.channels.publish(server.replica.machine, [pack_pipeline(commands, reads=False)])
 
 
 def test_all_servers_deliver_in_one_order(cluster: Cluster) -> None:
@@ -119,7 +119,7 @@ def test_a_server_that_lags_delivers_late_or_disconnects(
     for text in "123":
         cluster.ask(f"PUBLISH news {text}")
     if needs_snapshot:
-        cluster.forget_links()
+        cluster.discard_recent_links()
 
     cluster.cut_off.clear()
     cluster.ask("PUBLISH news 4")

@@ -6,7 +6,7 @@ proposer checks it against a bounded history of writes. Until an upgrade from ve
 the state machine is finished, the client's own server checks the keys instead.
 
 The servers A, B and C run in virtual time. ``ask`` returns a command's reply, and ``ask_all`` the
-replies to a pipeline. ``forget_links`` forces a lagging server to catch up from a snapshot.
+replies to a pipeline. ``discard_recent_links`` forces a lagging server to catch up from a snapshot.
 """
 
 from collections.abc import Iterator
@@ -17,12 +17,17 @@ import pytest
 from harness.virtual.clients import Client
 from harness.virtual.cluster import Cluster
 from harness.virtual.proxy import ProxyHarness
-from harness.virtual.scripts import SLOW_MARKER
+from harness.virtual.scripts import SLOW_SCRIPT_MARKER
 
 from multipaxos.chain import watches
 from multipaxos.chain.links import updates_in
 from multipaxos.machines import find_machine
-from multipaxos.machines.pipelines import MALFORMED, UNWRITTEN, pack_conditional, request_watch
+from multipaxos.machines.pipelines import (
+    MALFORMED,
+    UNWRITTEN,
+    pack_conditional_transaction,
+    request_watch,
+)
 from multipaxos.machines.state_machine import Command
 
 CLAIM_TRANSACTION = ("MULTI",), ("SET", "claim", "mine"), ("EXEC",)
@@ -54,7 +59,7 @@ def test_a_finished_job_is_not_claimed_again(cluster: Cluster, lag: str, databas
     other.ask_all(("DEL", "claim"), ("ZREM", "queue", "job"))
     cluster.run()
     if lag == "snapshot":
-        cluster.forget_links()
+        cluster.discard_recent_links()
     cluster.cannot_receive.clear()
 
     assert try_claim(worker) is None
@@ -219,7 +224,7 @@ def test_of_transactions_that_race_for_a_key_exactly_one_wins(
 @pytest.mark.parametrize("condition", [(UNWRITTEN,), (UNWRITTEN, "soon", "key")])
 def test_a_watch_without_the_number_of_a_link_is_refused(condition: Command) -> None:
     """Any client that speaks the internal protocol could send such a condition."""
-    transaction = pack_conditional([condition], [("SET", "a", "1")])
+    transaction = pack_conditional_transaction([condition], [("SET", "a", "1")])
 
     key_value_machine = find_machine("dictionary")
     validation_error = key_value_machine.refusal(transaction)
@@ -281,7 +286,9 @@ def test_a_slow_script_stays_valid_while_writes_to_unwatched_keys_overtake_it(
     watcher.ask("WATCH", "guard")
     watcher.replies = []
     watcher.send(
-        ("MULTI",), ("EVAL", b"return redis.call('get', 'guard') " + SLOW_MARKER, "0"), ("EXEC",)
+        ("MULTI",),
+        ("EVAL", b"return redis.call('get', 'guard') " + SLOW_SCRIPT_MARKER, "0"),
+        ("EXEC",),
     )
     cluster.run()
 

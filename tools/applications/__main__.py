@@ -12,7 +12,7 @@ from harness.live.programs import Processes
 from tools.applications.catalog import PROGRAMS, NotInstalledError, Program
 from tools.applications.scenarios import QUEUES, FailedError, drain, fail_over, fail_over_valkey
 
-from multipaxos.instruments.cli.processes import interrupt_on_first_signal
+from multipaxos.instruments.cli.server_harness import interrupt_on_first_signal
 
 
 def version_and_result(

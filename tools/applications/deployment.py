@@ -13,7 +13,7 @@ from typing import NamedTuple
 from harness.live.programs import Processes
 from tools.applications.catalog import Program
 
-from multipaxos.instruments.cli.processes import loopback_servers
+from multipaxos.instruments.cli.server_harness import loopback_servers
 
 SENDER = "sender"
 

@@ -12,11 +12,11 @@ from typing import Any
 from uuid import uuid4
 
 import redis
-from harness.live.programs import Multipaxos, Processes
+from harness.live.programs import Processes, RedisCompatibleCluster
 from tools.applications.catalog import Program
 from tools.applications.deployment import SENDER, Deployment
 
-from multipaxos.instruments.cli.processes import PROGRAM, loopback_servers, wait_until
+from multipaxos.instruments.cli.server_harness import PROGRAM, loopback_servers, wait_until
 
 JOBS = 50
 """The minimum number of jobs that run before the kill, and that are sent after it."""
@@ -35,7 +35,7 @@ class FailedError(Exception):
 
 def fail_over(program: Program, processes: Processes) -> str:
     """Run an instance of *program* at each follower, and kill the master. Raises FailedError."""
-    servers = Multipaxos(processes, loopback_servers("ABC"))
+    servers = RedisCompatibleCluster(processes, loopback_servers("ABC"))
     servers.start_all()
     master = servers.wait_for_master()
     urls = {
@@ -70,7 +70,7 @@ def fail_over_valkey(program: Program, processes: Processes) -> str:
     Connections close, as with Redis. So the sender may fail, and another takes its place. Instances
     that exit are started again, as a service manager would do.
     """
-    servers = Multipaxos(processes, loopback_servers("ABC"))
+    servers = RedisCompatibleCluster(processes, loopback_servers("ABC"))
     servers.start_all()
     servers.start_valkey("primary")
     urls = {"one": servers.start_valkey("standby")}
@@ -108,7 +108,7 @@ def drain(program: Program, processes: Processes, *, has_proxy: bool) -> str:
 
     A cache refills any space that they free, so each retry and delayed job finds the store full.
     """
-    servers = Multipaxos(processes, loopback_servers("ABC"))
+    servers = RedisCompatibleCluster(processes, loopback_servers("ABC"))
     servers.start_all()
     follower = min(servers.addresses.keys() - {servers.wait_for_master()})
     url = servers.start_proxy() if has_proxy else f"redis://{servers.addresses[follower].client}"

@@ -5,10 +5,10 @@ import sys
 import tempfile
 from pathlib import Path
 
-from harness.live.programs import Multipaxos, Processes, wait_for
+from harness.live.programs import Processes, RedisCompatibleCluster, wait_for
 from tools.celery.workload import Workload, default_settings, settings_for
 
-from multipaxos.instruments.cli.processes import (
+from multipaxos.instruments.cli.server_harness import (
     interrupt_on_first_signal,
     loopback_servers,
     wait_until,
@@ -23,7 +23,7 @@ def fail_over(
     """Run the failover in *directory*; return whether every task ran and has its result."""
     with Processes(directory) as processes:
         print("Starting three servers and Celery's workers ...", flush=True)
-        servers = Multipaxos(processes, loopback_servers("ABC"))
+        servers = RedisCompatibleCluster(processes, loopback_servers("ABC"))
         servers.start_all()
         settings = default_settings(servers.start_proxy()) if has_proxy else settings_for(servers)
         workload = Workload(servers, settings, workers)

@@ -13,7 +13,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from harness.live.programs import CLUSTER, Multipaxos, wait_for
+from harness.live.programs import CLUSTER_NAME, RedisCompatibleCluster, wait_for
 from tools.celery import counting
 
 HERE = Path(__file__).resolve().parent
@@ -44,10 +44,10 @@ def default_settings(url: str) -> dict[str, Any]:
     return {"broker_url": url, "result_backend": url, counting.HAS_ADAPTER: False}
 
 
-def settings_for(servers: Multipaxos) -> dict[str, Any]:
+def settings_for(servers: RedisCompatibleCluster) -> dict[str, Any]:
     """Return the settings of celeryconfig.py for *servers*, with the adapter celery_multipaxos."""
     os.environ["SERVERS"] = ",".join(f"{host}:{port}" for host, port in servers.sentinels())
-    os.environ["CLUSTER"] = CLUSTER
+    os.environ["CLUSTER"] = CLUSTER_NAME
     variables = runpy.run_path(str(HERE / "celeryconfig.py"))
     settings = {name: value for name, value in variables.items() if name.startswith(PREFIXES)}
     settings["broker_transport_options"] |= QUICK_RESTORE
@@ -57,7 +57,9 @@ def settings_for(servers: Multipaxos) -> dict[str, Any]:
 class Workload:
     """Runs Celery on *servers*, with a number of single-process *workers*."""
 
-    def __init__(self, servers: Multipaxos, settings: dict[str, Any], workers: int) -> None:
+    def __init__(
+        self, servers: RedisCompatibleCluster, settings: dict[str, Any], workers: int
+    ) -> None:
         self.servers = servers
         self.workers = [f"worker{number}" for number in range(1, workers + 1)]
         self.acknowledged: list[int] = []

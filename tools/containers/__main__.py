@@ -22,7 +22,7 @@ import click
 from tools.containers.cache import build_images, fetch_engines, resolve_commit
 from tools.containers.failure import ScenarioError
 from tools.containers.sandbox import Sandbox, running_sandbox, why_no_sandbox
-from tools.containers.scenarios import HEADER, OUTAGE, Scenario
+from tools.containers.scenarios import HEADER, OUTAGE_LIMITS, Scenario
 from tools.containers.soak import soak
 from tools.containers.suites import SUITES, Suite
 
@@ -99,7 +99,7 @@ def _parse_suite(text: str) -> Suite[Any]:
 def _run_suite(suite: Suite[Any], sandbox: Sandbox, *, hold: bool) -> bool:
     """Return whether all scenarios passed. A failed client call does not stop the suite."""
     deployment = suite.deployment(sandbox)
-    scenario = Scenario("deploy", suite.deployment.deploy, OUTAGE)
+    scenario = Scenario("deploy", suite.deployment.deploy, OUTAGE_LIMITS)
     try:
         sandbox.run(deployment.start_engine)
         has_passed = scenario.run(deployment, suite.name)

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 
 from tools.containers.failure import wait_until
 from tools.containers.load import Load
-from tools.containers.manual import DEPLOY, OPERATE, commands
+from tools.containers.manual import DEPLOY, OPERATIONS_GUIDE, commands
 from tools.containers.sandbox import Sandbox
 from typing_extensions import override
 
@@ -83,7 +83,7 @@ class JoinedDeployment(Deployment):
 
     def procedure(self, heading: str) -> list[str]:
         """Return this engine's commands under *heading* in the guide."""
-        page = DEPLOY if heading.startswith("With ") else OPERATE
+        page = DEPLOY if heading.startswith("With ") else OPERATIONS_GUIDE
         return commands(page, heading, self.kind)
 
     def run_procedure(self, heading: str) -> None:

@@ -10,7 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 GUIDE = "docs/join.md"
 DJANGO = "docs/django.md"
 DEPLOY = "docs/deploy.md"
-OPERATE = "docs/operate.md"
+OPERATIONS_GUIDE = "docs/operate.md"
 
 
 def blocks(page: str, heading: str, kind: str) -> list[str]:

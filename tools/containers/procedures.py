@@ -11,7 +11,7 @@ import uuid
 from tools.containers.deployment import JoinedDeployment
 from tools.containers.failure import ScenarioError, wait_until
 from tools.containers.kubernetes import Kubernetes
-from tools.containers.manual import OPERATE, blocks
+from tools.containers.manual import OPERATIONS_GUIDE, blocks
 
 NIGHTLY = "Every night, with Kubernetes"
 
@@ -97,7 +97,7 @@ def restore_nightly_backup(pods: Kubernetes) -> None:
         shell_line = f"with_volume hall-backups sh -c 'cd /data && {command}'"
         return pods.run(pods.with_function(shell_line)).split()
 
-    (manifests,) = blocks(OPERATE, NIGHTLY, "yaml cronjob")
+    (manifests,) = blocks(OPERATIONS_GUIDE, NIGHTLY, "yaml cronjob")
     (pods.sandbox.home / "backup.yaml").write_text(manifests, encoding="utf-8")
     install, fetch = pods.procedure(NIGHTLY)
     pods.run(install)

@@ -41,9 +41,9 @@ class Goal:
 
 
 ROLLOUT = Goal(stall_seconds=2)
-FAULT = Goal(stall_seconds=3)
+FAULT_LIMITS = Goal(stall_seconds=3)
 NO_FAILED_CALL = Goal()
-OUTAGE = Goal(allows_failed_calls=True)
+OUTAGE_LIMITS = Goal(allows_failed_calls=True)
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ from random import Random
 
 from tools.containers import faults
 from tools.containers.kubernetes import Kubernetes
-from tools.containers.scenarios import FAULT, NO_FAILED_CALL, ROLLOUT, Scenario
+from tools.containers.scenarios import FAULT_LIMITS, NO_FAILED_CALL, ROLLOUT, Scenario
 from tools.containers.suites import Suite
 
 SCENARIOS_BETWEEN_REPORTS = 10
@@ -34,11 +34,11 @@ def _random_scenario(rng: Random) -> Scenario[Kubernetes]:
     victim = rng.choice(["app-1", "app-2"])
     scenarios: list[Scenario[Kubernetes]] = [
         Scenario("rollout", _roll_out_the_others, ROLLOUT),
-        Scenario("scale", faults.scale, FAULT),
-        Scenario("pause master", faults.pause, FAULT),
-        Scenario(f"evict {victim}", partial(faults.evict, victim=victim), FAULT),
-        Scenario(f"kill {victim}", partial(faults.kill, victim=victim), FAULT),
-        Scenario(f"volume {victim}", partial(faults.lose_volume, victim=victim), FAULT),
+        Scenario("scale", faults.scale, FAULT_LIMITS),
+        Scenario("pause master", faults.pause, FAULT_LIMITS),
+        Scenario(f"evict {victim}", partial(faults.evict, victim=victim), FAULT_LIMITS),
+        Scenario(f"kill {victim}", partial(faults.kill, victim=victim), FAULT_LIMITS),
+        Scenario(f"volume {victim}", partial(faults.lose_volume, victim=victim), FAULT_LIMITS),
         Scenario(f"dns {victim}", partial(faults.stop_dns, victim=victim), NO_FAILED_CALL),
     ]
     return rng.choice(scenarios)

@@ -16,7 +16,13 @@ from tools.containers.crawl import crawl
 from tools.containers.deployment import Deployment
 from tools.containers.django_project import DjangoProject
 from tools.containers.kubernetes import Kubernetes
-from tools.containers.scenarios import FAULT, NO_FAILED_CALL, OUTAGE, ROLLOUT, Scenario
+from tools.containers.scenarios import (
+    FAULT_LIMITS,
+    NO_FAILED_CALL,
+    OUTAGE_LIMITS,
+    ROLLOUT,
+    Scenario,
+)
 from tools.containers.standalone import ComposeServers, KubernetesServers
 
 D = TypeVar("D", bound=Deployment)
@@ -33,19 +39,19 @@ class Suite(Generic[D]):
 
 PAGES = Scenario("pages", procedures.serve_pages, NO_FAILED_CALL)
 SECRET = Scenario("secret", procedures.change_secret, ROLLOUT)
-NIGHTLY = Scenario("nightly", procedures.restore_nightly_backup, OUTAGE)
+NIGHTLY = Scenario("nightly", procedures.restore_nightly_backup, OUTAGE_LIMITS)
 FAULTS = [
-    Scenario("kill", faults.kill, FAULT),
-    Scenario("pause", faults.pause, FAULT),
-    Scenario("volume", faults.lose_volume, FAULT),
+    Scenario("kill", faults.kill, FAULT_LIMITS),
+    Scenario("pause", faults.pause, FAULT_LIMITS),
+    Scenario("volume", faults.lose_volume, FAULT_LIMITS),
 ]
 PROCEDURES = [
-    Scenario("voters", procedures.grow_and_shrink, FAULT),
+    Scenario("voters", procedures.grow_and_shrink, FAULT_LIMITS),
     Scenario("release", procedures.change_release, ROLLOUT),
-    Scenario("restore", procedures.restore, OUTAGE),
-    Scenario("recover", procedures.recover, OUTAGE),
-    Scenario("staging", procedures.copy_to_staging, OUTAGE),
-    Scenario("crashes", procedures.restore_after_crashes, OUTAGE),
+    Scenario("restore", procedures.restore, OUTAGE_LIMITS),
+    Scenario("recover", procedures.recover, OUTAGE_LIMITS),
+    Scenario("staging", procedures.copy_to_staging, OUTAGE_LIMITS),
+    Scenario("crashes", procedures.restore_after_crashes, OUTAGE_LIMITS),
 ]
 
 # The longest suites come first.
@@ -61,9 +67,9 @@ SUITES: list[Suite[Any]] = [
         Kubernetes,
         [
             PAGES,
-            Scenario("scale", faults.scale, FAULT),
-            Scenario("undo", faults.undo_rollouts, FAULT),
-            Scenario("evict", faults.evict, FAULT),
+            Scenario("scale", faults.scale, FAULT_LIMITS),
+            Scenario("undo", faults.undo_rollouts, FAULT_LIMITS),
+            Scenario("evict", faults.evict, FAULT_LIMITS),
             *FAULTS,
             Scenario("dns", faults.stop_dns, NO_FAILED_CALL),
             SECRET,
@@ -87,7 +93,7 @@ SUITES: list[Suite[Any]] = [
             Scenario("clients", KubernetesServers.use_clients, NO_FAILED_CALL),
             Scenario("change", KubernetesServers.change, NO_FAILED_CALL),
             Scenario("release", KubernetesServers.change_release, NO_FAILED_CALL),
-            Scenario("restore", KubernetesServers.restore, OUTAGE),
+            Scenario("restore", KubernetesServers.restore, OUTAGE_LIMITS),
         ],
     ),
     Suite(
@@ -95,7 +101,7 @@ SUITES: list[Suite[Any]] = [
         ComposeServers,
         [
             Scenario("replace-each", ComposeServers.replace_each, NO_FAILED_CALL),
-            Scenario("replace-all", ComposeServers.replace_all, OUTAGE),
+            Scenario("replace-all", ComposeServers.replace_all, OUTAGE_LIMITS),
         ],
     ),
 ]

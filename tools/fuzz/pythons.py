@@ -24,7 +24,7 @@ from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.lock_records import legacy_lock_value
 from multipaxos.machines.keyspace.quota import MIB
-from multipaxos.machines.pipelines import pack, pack_conditional
+from multipaxos.machines.pipelines import pack_conditional_transaction, pack_pipeline
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
@@ -74,8 +74,8 @@ def _requests(rng: Random) -> Iterator[Command]:
                 command = _MACHINE.dated(command, NOW_MILLISECONDS)
                 commands.append(bind_to_database(_MACHINE, command, database))
         if commands:
-            as_pipeline = [pack(commands, reads=False)]
-            as_transaction = [pack_conditional([], commands)]
+            as_pipeline = [pack_pipeline(commands, reads=False)]
+            as_transaction = [pack_conditional_transaction([], commands)]
             yield from rng.choice((commands, as_pipeline, as_transaction, as_pipeline))
 
 

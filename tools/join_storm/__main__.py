@@ -13,7 +13,7 @@ from tempfile import mkdtemp
 
 import click
 from tools.join_storm.faults import FAULTS
-from tools.join_storm.hosts import why_no_hosts
+from tools.join_storm.hosts import why_namespaces_unavailable
 from tools.join_storm.load import ViolationError, read_leader_log
 from tools.join_storm.storm import Storm, running_storm
 
@@ -25,7 +25,7 @@ from tools.join_storm.storm import Storm, running_storm
 @click.option("--only", multiple=True, type=click.Choice([*FAULTS]), help="Cause only this fault.")
 def main(*, seconds: float, rate: float, seed: int | None, only: tuple[str, ...]) -> None:
     """Run the test. The exit code is 1 if a guarantee was violated."""
-    if why_not := why_no_hosts():
+    if why_not := why_namespaces_unavailable():
         raise click.UsageError(why_not)
     seed = secrets.randbelow(10**6) if seed is None else seed
     directory = Path(mkdtemp(prefix="join-storm-"))

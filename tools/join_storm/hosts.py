@@ -16,7 +16,7 @@ ENTER = (
 """Runs a program with the test's own /etc/hosts, and with the host name in $2."""
 
 
-def why_no_hosts() -> str | None:
+def why_namespaces_unavailable() -> str | None:
     """Return why this process cannot make hosts; None if it can."""
     if not all(map(shutil.which, ("ip", "bridge", "unshare"))):
         return "hosts in namespaces need: apt-get install iproute2 util-linux"

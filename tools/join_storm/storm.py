@@ -29,7 +29,7 @@ from tools.join_storm.load import (
     request,
 )
 
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 T = TypeVar("T")
 

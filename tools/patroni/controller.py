@@ -19,7 +19,7 @@ from typing import Any
 import yaml
 
 import multipaxos
-from multipaxos.instruments.cli.processes import ServerHarness
+from multipaxos.instruments.cli.server_harness import ServerHarness
 
 UIDS = "ABC"
 PORT = int(os.environ["SUITE_PORT"])

@@ -22,7 +22,7 @@ import psycopg2
 import yaml
 
 import multipaxos
-from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.instruments.cli.server_harness import free_ports
 
 A = TypeVar("A")
 

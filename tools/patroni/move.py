@@ -28,7 +28,7 @@ from hosts import (
     wait_for,
 )
 
-from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.instruments.cli.server_harness import free_ports
 
 Sections = Callable[[str], dict[str, Any]]
 """Given a Patroni's name, returns the DCS section of its configuration."""

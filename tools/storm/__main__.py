@@ -16,7 +16,7 @@ from tools.storm.cluster import StormCluster, ViolationError
 from tools.storm.load import Load
 from tools.storm.resource_usage import ResourceUsage, has_grown, measure_usage, peak_usage
 
-from multipaxos.instruments.cli.processes import ServerStartError, interrupt_on_termination
+from multipaxos.instruments.cli.server_harness import ServerStartError, interrupt_on_termination
 
 USAGE_WINDOW_SECONDS = 600
 """Peak resource usage is compared between the first and the last window of this length."""
@@ -58,7 +58,7 @@ def main(  # noqa: PLR0913 - one for each option
     seed = randrange(10**6) if seed is None else seed
     kinds: list[faults.Fault] = [*faults.CRASHES]
     if all_faults:
-        kinds += faults.OTHERS
+        kinds += faults.NON_CRASH_FAULTS
         if tls:
             kinds += faults.WITH_TLS
     click.echo(f"seed {seed}, {clients} clients, {'with' if tls else 'without'} TLS")

@@ -7,7 +7,7 @@ from typing import Any
 
 from click.testing import CliRunner
 from harness.certificates import CertificateAuthority
-from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
+from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
 from typing_extensions import override
 
 from multipaxos import Value, connect
@@ -38,7 +38,7 @@ class StormCluster(LiveCluster):
     def __init__(
         self,
         directory: Path,
-        settings: Mapping[str, float] = FAST_SETTINGS,
+        settings: Mapping[str, float] = SHORT_TIMEOUT_SETTINGS,
         *,
         tls: bool = True,
         round_trip_seconds: float = 0.0,

@@ -18,7 +18,7 @@ from tools.storm.odd_machine import JUMPING_CLOCK, SLOW_DISK
 
 from multipaxos.cli import main
 from multipaxos.configuration.cluster_key import fingerprints_of, read_keys
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 Wait = Callable[[], None]
 Fault = Callable[[StormCluster, Wait], None]
@@ -202,7 +202,7 @@ CRASHES = (
     follower_sleeps,
     each_is_restarted,
 )
-OTHERS = (
+NON_CRASH_FAULTS = (
     master_is_cut_off,
     network_is_poor,
     disk_is_full,

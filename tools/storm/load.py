@@ -20,7 +20,7 @@ from redis.backoff import NoBackoff
 from tools.storm.cluster import StormCluster, ViolationError
 
 from multipaxos import AsyncValue, Value, connect_async
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 
 COUNTERS = 16
 TIMEOUT_SECONDS = 120.0
@@ -28,7 +28,7 @@ REDIS_TIMEOUT_SECONDS = 2.0
 """After this timeout, a plain Redis client tries the next server."""
 BACKOFF_SECONDS = 0.05
 """The pause after a failed request of a plain client, or after a pop from the empty list."""
-LIST = "list"
+LIST_KEY = "list"
 
 
 @dataclass
@@ -124,7 +124,9 @@ class Load:
         for counter in (*self._counts, *self._plain_counts):
             counter.check(store.stale_get(counter.key).value, counter.last, f"server {uid} has")
         left: list[str] = []
-        while self._pushers and (part := store.call("LRANGE", LIST, len(left), len(left) + 999)):
+        while self._pushers and (
+            part := store.call("LRANGE", LIST_KEY, len(left), len(left) + 999)
+        ):
             left += part
         pushed = Counter(self._pushed)
         actual = Counter(self._popped + left)
@@ -203,13 +205,13 @@ class Load:
 
     async def _push(self, store: AsyncValue, items: Iterator[str]) -> None:
         item = next(items)
-        await store.call("RPUSH", LIST, item)
+        await store.call("RPUSH", LIST_KEY, item)
         self._pushed.append(item)
         self._acknowledge("pushes")
 
     async def _pop(self, store: AsyncValue, newest: dict[str, int]) -> None:
         """Pop an item. It must follow the *newest* item that this client got from its pusher."""
-        if (item := await store.call("LPOP", LIST)) is None:
+        if (item := await store.call("LPOP", LIST_KEY)) is None:
             await asyncio.sleep(BACKOFF_SECONDS)
             return
         pusher, _, number = item.partition(":")

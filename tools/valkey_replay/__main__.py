@@ -15,7 +15,7 @@ import click
 import redis
 from harness.live.cluster import LiveCluster, running_quiet_cluster
 from harness.live.keepers import KeeperProcess
-from tools.valkey_replay.rounds import Round
+from tools.valkey_replay.rounds import RandomWriteRound
 
 from multipaxos import connect
 
@@ -34,7 +34,7 @@ def main(seconds: float, seed: int, batches: int, late: float, without: str) -> 
     rounds = Counter[str]()
     with running_quiet_cluster(directory, "dictionary") as cluster:
         for number in itertools.takewhile(lambda _: time.monotonic() < end, itertools.count(seed)):
-            replay_round = Round(number, frozenset(without.lower().split(",")))
+            replay_round = RandomWriteRound(number, frozenset(without.lower().split(",")))
             findings, log = _run_round(replay_round, cluster, batches, late)
             commands += replay_round.counts
             needed_snapshot = any("has failed to apply it" in line for line in log)
@@ -54,7 +54,7 @@ def main(seconds: float, seed: int, batches: int, late: float, without: str) -> 
 
 
 def _run_round(
-    replay_round: Round, cluster: LiveCluster, batches: int, late: float
+    replay_round: RandomWriteRound, cluster: LiveCluster, batches: int, late: float
 ) -> tuple[list[str], list[str]]:
     """Return the findings of a round on a new Valkey, and the keepers' logs."""
     primary, standby = (KeeperProcess(["--config", cluster.config_path]) for _ in range(2))

@@ -28,7 +28,7 @@ READS = {
 }
 
 
-class Round:
+class RandomWriteRound:
     """The writes generated from one *seed*, excluding the commands in *without*."""
 
     def __init__(self, seed: int, without: frozenset[str] = frozenset()) -> None:

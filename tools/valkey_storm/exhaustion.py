@@ -16,7 +16,7 @@ from harness.live.cluster import UIDS, WAIT_SECONDS_MAX
 from harness.live.keepers import wait_for_primary
 
 from multipaxos import CommandError, RefusedError, connect
-from multipaxos.instruments.cli.processes import PROGRAM
+from multipaxos.instruments.cli.server_harness import PROGRAM
 
 SERVER_OPTIONS = ["--state", "dictionary", "--quiet"]
 SMALL_SERVER = ["sh", "-c", f'ulimit -d {512 * 1024}; exec "$@"', "sh", *PROGRAM]

@@ -21,7 +21,7 @@ from tools.valkey_storm.exhaustion import SERVER_OPTIONS
 from tools.valkey_storm.load import Load
 
 from multipaxos import ClientError, connect
-from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.valkey.stored_format import LogHead, StorageKeys, decode_head
 
 KEEPERS = 3

@@ -37,7 +37,7 @@ from multipaxos.chain.proxy_sessions import (
     NO_SESSIONS,
     PROXY_CLIENT_PREFIX,
     SESSIONS_MAX,
-    charged_size,
+    large_result_bytes,
 )
 from multipaxos.chain.request_queue import RequestQueue
 from multipaxos.chain.version_switch import check_version_switch
@@ -319,7 +319,7 @@ def _truncate_at_possible_refusal(
     result_bytes = 0
     for count, evaluation in enumerate(evaluations, 1):
         is_from_proxy = evaluation.request.client[:1] == PROXY_CLIENT_PREFIX
-        size = charged_size(evaluation.result) if is_from_proxy else 0
+        size = large_result_bytes(evaluation.result) if is_from_proxy else 0
         if size:
             result_bytes += size
             if result_bytes > (before.proxies or NO_SESSIONS).free_bytes():

@@ -42,7 +42,7 @@ from multipaxos.machines.charter import (
 )
 from multipaxos.machines.execution.applying import ApplyOutcome, apply_within_quota
 from multipaxos.machines.execution.flushes import flush_changes, flushed_databases
-from multipaxos.machines.execution.pipelined import for_quick_reads
+from multipaxos.machines.execution.pipelined import with_read_cost_limit
 from multipaxos.machines.keyspace.flat_view import flatten_databases
 from multipaxos.machines.requests import (
     RESULT_CHARACTERS_MAX,
@@ -289,7 +289,7 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
 
 def _read_in_link(machine: StateMachine, state: State, read: Command, time: int) -> Result:
     """Execute *read*. It may take as long as a write only if it must go through the chain."""
-    read_machine = machine.at(time) if needs_link(read) else for_quick_reads(machine, time)
+    read_machine = machine.at(time) if needs_link(read) else with_read_cost_limit(machine, time)
     return apply_safely(read_machine, state, read)[1]
 
 

@@ -154,7 +154,7 @@ class IAmAt:
         return bool(self.voters) and uid not in self.voters
 
 
-SHARED_MESSAGES: tuple[type, ...] = (
+CORE_MESSAGES: tuple[type, ...] = (
     *get_args(Message),
     *(Sync, CatchUp, Decided, OtherChain, Forward, Answered, WhereAreYou, IAmAt),
 )

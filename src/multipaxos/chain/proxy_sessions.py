@@ -44,7 +44,7 @@ TOO_LONG_TO_KEEP = Failure(
 
 @fast_dataclass
 class ProxySession:
-    """A session's newest request. *time* is in microseconds; *size* is from ``charged_size``."""
+    """A session's newest request. *time* is in microseconds; *size* is from ``large_result_bytes``."""
 
     sequence: int
     link: int
@@ -58,7 +58,7 @@ class ProxySession:
         return self.result if self.size <= LARGE_RESULTS_BYTES_MAX else RESULT_TOO_LARGE
 
 
-def charged_size(result: Result) -> int:
+def large_result_bytes(result: Result) -> int:
     """
     Return the bytes that *result* is charged against LARGE_RESULTS_BYTES_MAX.
 
@@ -117,7 +117,7 @@ class ProxySessions:
             if sessions.pop(name, None):
                 forgotten_before = oldest.link + 1
         updated = ProxySessions(sessions, forgotten_before)
-        size = charged_size(result)
+        size = large_result_bytes(result)
         refusal: Failure | None = None
         # A proxy resends the commands of a refused pipeline one by one, so that snapshots can
         # store their results.

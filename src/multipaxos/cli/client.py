@@ -10,7 +10,7 @@ from multipaxos.cli.cluster_access.hints import explain_long_wait
 from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.requests import check_arguments
 from multipaxos.cli.cluster_access.targets import Targets
-from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.framework.parameters import config_option, require_server, timeout_option
 from multipaxos.client import (
     ClientError,
@@ -60,23 +60,23 @@ def client(
             with explain_long_wait(targets), warn_on_interrupt():
                 outcome = connection.propose(value, timeout_seconds=timeout_seconds)
     except NotReachableError as error:
-        raise CommandFailedError(
+        raise CliFailureError(
             f"Server {uid} cannot be reached: {error}. Nothing was sent."
         ) from error
     except OtherServerError as error:  # A server other than *uid* answers at the address.
         raise BadInputError(f"{error}. Nothing was written.") from error
     except ClientError as error:
-        raise CommandFailedError(f"Server {uid}: {error}.") from error
+        raise CliFailureError(f"Server {uid}: {error}.") from error
     match outcome:
         case Refused() if isinstance(refusal := refusal_to_error(outcome), CommandError):
-            raise CommandFailedError(
+            raise CliFailureError(
                 f"refused: {refusal}. These servers do not hold a single "
                 "value: use 'multipaxos set KEY VALUE', or 'multipaxos execute COMMAND'."
             )
         case Refused(reason=reason):
-            raise CommandFailedError(f"refused: {reason}")
+            raise CliFailureError(f"refused: {reason}")
         case _ if not hasattr(outcome, "link"):  # Neither refused nor known to be chosen.
-            raise CommandFailedError(
+            raise CliFailureError(
                 f"unknown: {outcome.reason}. The value may be chosen already, may be chosen "
                 "later, or never; 'multipaxos get' reads the current one."
             )

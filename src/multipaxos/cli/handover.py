@@ -14,7 +14,7 @@ from multipaxos.cli.cluster_access.statuses import (
     successful_statuses,
 )
 from multipaxos.cli.cluster_access.targets import Targets, client_options
-from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.client import ClientError
 from multipaxos.trace import printable
 
@@ -40,11 +40,11 @@ def handover(targets: Targets, uid: str) -> None:
     master = _current_master(answers)
     successor = answers.get(uid)
     if successor is None:
-        raise CommandFailedError(
+        raise CliFailureError(
             f"Not done: there is no server {printable(uid)}, only {', '.join(answers)}."
         )
     if isinstance(successor, ClientError):
-        raise CommandFailedError(f"Not done: {uid} does not answer: {successor}.")
+        raise CliFailureError(f"Not done: {uid} does not answer: {successor}.")
     try:
         if master != uid:
             with targets.client(targets.servers[master]) as client:
@@ -62,12 +62,12 @@ def _current_master(answers: StatusResponses) -> str:
     newest = max(statuses, key=lambda status: status["link"])
     master: str | None = newest["master"]
     if master is None:
-        raise CommandFailedError(
+        raise CliFailureError(
             "Not done: the cluster has no master. Servers elect one if they run with "
             "--elect-master."
         )
     if not isinstance(answers.get(master), Mapping):
-        raise CommandFailedError(
+        raise CliFailureError(
             f"Not done: the master, {master}, does not answer. Try again shortly."
         )
     return master
@@ -81,7 +81,7 @@ def _await_lease(targets: Targets, uid: str) -> None:
             if status["lease"] is not None and status["lease"]["kind"] == "held":
                 return
             if time.monotonic() > deadline:
-                raise CommandFailedError(
+                raise CliFailureError(
                     f"{uid} did not take over within {targets.timeout_seconds:g} s; it knows "
                     f"{status['master'] or 'nobody'} as the master. It must be up to date, run "
                     "with --elect-master, and be reachable from the master."

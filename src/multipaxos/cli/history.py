@@ -8,7 +8,7 @@ import click
 
 from multipaxos.chain.links import merged_renewal_count
 from multipaxos.cli.cluster_access.targets import Targets, client_options
-from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.framework.parameters import number_option
 from multipaxos.client import Client, HistoryLink, OtherServerError
 from multipaxos.client.errors import ClientError
@@ -75,7 +75,7 @@ def _fetch_from_any_server(
     why = "; ".join(f"{uid}: {error}" for uid, error in errors.items())
     # If an unexpected server answers at every address, the addresses are wrong.
     is_bad_input = all(isinstance(error, OtherServerError) for error in errors.values())
-    error_class = BadInputError if is_bad_input else CommandFailedError
+    error_class = BadInputError if is_bad_input else CliFailureError
     raise error_class(f"No history could be read: {why}.")
 
 

@@ -14,11 +14,11 @@ import click
 from multipaxos.cli.backup import STDIO_PATH, header_as_dict
 from multipaxos.cli.cluster_access.failures import report_errors
 from multipaxos.cli.cluster_access.valkey_status import describe_valkey, quota_usage
-from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.framework.parameters import FILE, json_option
 from multipaxos.machines import MACHINES
 from multipaxos.machines.keyspace.databases import qualify_key, split_qualified_key
-from multipaxos.machines.keyspace.pages import HIDDEN_EXPIRY
+from multipaxos.machines.keyspace.pages import HIDDEN_ENTRY_EXPIRY
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES
 from multipaxos.machines.keyspace.valkey_index import valkey_name_of
 from multipaxos.machines.texts import bytes_of
@@ -75,7 +75,7 @@ def _summarize(reader: BackupReader) -> dict[str, Any]:
             if name and valkey_name_of(key, str(text)):
                 valkey_entries[name] = str(text) if name.endswith("/head") else ""
             # This expiry time marks the tree nodes that store a collection's elements.
-            is_internal = isinstance(item, list) and item[1:2] == [HIDDEN_EXPIRY]
+            is_internal = isinstance(item, list) and item[1:2] == [HIDDEN_ENTRY_EXPIRY]
             if item is not None and not is_internal:
                 keys_by_database[database] += 1
                 if isinstance(item, list):
@@ -147,7 +147,7 @@ def read_backup(path: Path, *, display_path: Path | None = None) -> Iterator[Bac
     except OSError as error:
         raise BadInputError(f"{name} cannot be read: {describe_error(error)}.") from error
     except BackupError as error:
-        raise CommandFailedError(f"{name} cannot be used: {error}.") from error
+        raise CliFailureError(f"{name} cannot be used: {error}.") from error
 
 
 def _refuse_state_file(path: Path, name: object) -> None:
@@ -165,7 +165,7 @@ def _refuse_state_file(path: Path, name: object) -> None:
             owner = content["uid"], content["cluster"]
     if owner is not None:
         uid, cluster = owner
-        raise CommandFailedError(
+        raise CliFailureError(
             f"{name} is not a backup but the state of server {uid} of cluster {cluster}. Do not "
             f"put an old copy of it back: {uid} would forget its later votes. If its state is "
             f"lost, start {uid} without: it learns from the others. To copy the data of the "

@@ -10,7 +10,7 @@ from multipaxos.cli.cluster_access.statuses import fetch_member_statuses, succes
 from multipaxos.cli.cluster_access.targets import Targets
 from multipaxos.cli.deployment.folder import distribution_advice
 from multipaxos.cli.framework.atomic_files import write_secret
-from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.framework.parameters import FILE, config_option, timeout_option
 from multipaxos.configuration.cluster_key import (
     ClusterKeys,
@@ -120,13 +120,13 @@ def _check_servers(path: Path, keys: ClusterKeys, config: Config, timeout_second
         uid for uid, status in statuses.items() if newest not in status.get("cluster_keys", ())
     ]
     if lacking_key:
-        raise CommandFailedError(
+        raise CliFailureError(
             f"Nothing was done: {', '.join(lacking_key)} would be locked out, "
             f"without key {newest} yet. "
             f"Copy {path} there first, and check that the configuration there names it."
         )
     if unreachable:
-        raise CommandFailedError(
+        raise CliFailureError(
             f"Nothing was done: no answer from {', '.join(unreachable)}, which would be locked out "
             f"without key {newest}. Name the cluster with --config, start the server, or use "
             "--force if it has the key or is gone for good."

@@ -21,7 +21,7 @@ from multipaxos.cli.framework.entry_point import (
     EXIT_FAILED,
     EXIT_NOT_DONE,
     BadInputError,
-    CommandFailedError,
+    CliFailureError,
     as_bad_input,
 )
 from multipaxos.cli.framework.parameters import (
@@ -206,7 +206,7 @@ def _explain_errors(job: SupervisedCommand, key: str) -> Iterator[None]:
         yield
     except LockLostError as error:
         outcome = "was ended" if job.exit_code is None else f"has exited with code {job.exit_code}"
-        raise CommandFailedError(
+        raise CliFailureError(
             f"The lock {quote_truncated(key)} was lost, and the command {outcome}."
         ) from error
     except JobNotStartedError as error:
@@ -216,7 +216,7 @@ def _explain_errors(job: SupervisedCommand, key: str) -> Iterator[None]:
             code = EXIT_NOT_EXECUTABLE
         else:
             code = EXIT_FAILED
-        raise CommandFailedError(f"The command was not run: {error}.", code) from error
+        raise CliFailureError(f"The command was not run: {error}.", code) from error
     except NoResultError as error:
         if job.exit_code is None:
             # A request without an answer may still take the lock, for one lease.
@@ -234,11 +234,11 @@ def _find_program(name: str) -> str:
         interpreter = _env_interpreter(path)
         if interpreter and not shutil.which(interpreter):
             message = f"{quoted_name} needs {quote_truncated(interpreter)}, which is not found."
-            raise CommandFailedError(message, EXIT_NOT_FOUND)
+            raise CliFailureError(message, EXIT_NOT_FOUND)
         return path
     if os.sep in name and Path(name).exists():
-        raise CommandFailedError(f"{quoted_name} cannot be executed.", EXIT_NOT_EXECUTABLE)
-    raise CommandFailedError(f"{quoted_name} is not found.", EXIT_NOT_FOUND)
+        raise CliFailureError(f"{quoted_name} cannot be executed.", EXIT_NOT_EXECUTABLE)
+    raise CliFailureError(f"{quoted_name} is not found.", EXIT_NOT_FOUND)
 
 
 def _env_interpreter(path: str) -> str | None:

@@ -15,7 +15,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemaining
 
 from multipaxos.cli.framework.entry_point import (
     BadInputError,
-    CommandFailedError,
+    CliFailureError,
     as_sentence,
     config_errors_as_bad_input,
 )
@@ -113,7 +113,7 @@ def migrate(
             else:
                 _migrate(migration, printer)
     except MigrationError as error:
-        raise CommandFailedError(as_sentence(printable(str(error)))) from error
+        raise CliFailureError(as_sentence(printable(str(error)))) from error
 
 
 def _only_check(migration: Migration, printer: "ProgressPrinter") -> None:
@@ -133,7 +133,7 @@ def _only_check(migration: Migration, printer: "ProgressPrinter") -> None:
     else:
         click.echo("No sign was found that the application needs something that the target lacks.")
     if failures:
-        raise CommandFailedError(" ".join(failures))
+        raise CliFailureError(" ".join(failures))
 
 
 def _migrate(migration: Migration, printer: "ProgressPrinter") -> None:
@@ -152,7 +152,7 @@ def _migrate(migration: Migration, printer: "ProgressPrinter") -> None:
     if failures := _failures(migration, totals, "could not be copied"):
         all_keys = _pluralize(keys, "key")
         summary = f"The target has {matching_count:,} of {all_keys} as the source has them."
-        raise CommandFailedError(" ".join([summary, *failures]))
+        raise CliFailureError(" ".join([summary, *failures]))
     if keys == 1:
         click.echo("The target has the only key as the source has it.")
     else:
@@ -195,7 +195,7 @@ def _check_keys(migration: Migration, printer: "ProgressPrinter") -> Totals:
     need = f"The copy needs about {totals.size / MIB:,.1f} MiB"
     if free is not None and totals.size > free:
         limit = "quota_mib" if migration.limits.is_multipaxos else "maxmemory"
-        raise CommandFailedError(
+        raise CliFailureError(
             f"{need}, but the target has room for {free / MIB:,.1f}. Raise its {limit}. Nothing "
             "was copied."
         )

@@ -130,7 +130,7 @@ def _connection_settings(targets: Targets) -> "ConnectionSettings":
     )
 
 
-def can_reread(parameters: Mapping[str, Any]) -> bool:
+def can_reread_config_files(parameters: Mapping[str, Any]) -> bool:
     """Return whether the configuration and password files can be read twice, unlike a pipe."""
     paths = (parameters["config_path"], login_option_values().get("password_file"))
     return not any(path and os.path.exists(path) and not os.path.isfile(path) for path in paths)  # noqa: PTH110, PTH113 - these never raise
@@ -138,7 +138,7 @@ def can_reread(parameters: Mapping[str, Any]) -> bool:
 
 def _reread(initial: "ConnectionSettings", parameters: Mapping[str, Any]) -> "ConnectionSettings":
     """Reload the settings from the files in *parameters*; return *initial* if one is a pipe."""
-    if not can_reread(parameters):
+    if not can_reread_config_files(parameters):
         return initial
     try:
         timeout_seconds = parameters["timeout_seconds"]

@@ -10,7 +10,7 @@ import click
 
 from multipaxos.cli.framework.entry_point import (
     BadInputError,
-    CommandFailedError,
+    CliFailureError,
     as_sentence,
     config_errors_as_bad_input,
 )
@@ -45,5 +45,5 @@ def ready(timeout_seconds: float) -> None:
             settings = read_settings()
         why = check_ready(settings, timeout_seconds)
     except (ConfigError, OSError) as error:
-        raise CommandFailedError(as_sentence(f"not ready: {printable(str(error))}")) from error
+        raise CliFailureError(as_sentence(f"not ready: {printable(str(error))}")) from error
     click.echo(f"Ready: {why}.")

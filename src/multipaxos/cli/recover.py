@@ -24,7 +24,7 @@ from multipaxos.cli.cluster_access.statuses import (
     voters_and_quorums,
 )
 from multipaxos.cli.cluster_access.targets import Targets, client_options
-from multipaxos.cli.framework.entry_point import EXIT_NOT_DONE, BadInputError, CommandFailedError
+from multipaxos.cli.framework.entry_point import EXIT_NOT_DONE, BadInputError, CliFailureError
 from multipaxos.client import ClientError, OtherServerError, RefusedError
 from multipaxos.client.protocol.error_messages import with_phase_fields
 from multipaxos.configuration.address import ConfigError, address_or_none
@@ -76,7 +76,7 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
         f"{best} has the newest state, and every link from {missing_from} on may be missing there"
     )
     if not accept_loss:
-        raise CommandFailedError(
+        raise CliFailureError(
             f"Nothing was done. {missing}. With --accept-loss, {best} continues alone from "
             "there, and any later acknowledged write is lost for good. "
             f"{_describe_last_contact(survivor)}"
@@ -118,15 +118,13 @@ def choose_survivor(responses: Mapping[str, Mapping[str, Any]]) -> str:
     """
     with_chain = {uid: status for uid, status in responses.items() if status["chain"]}
     if not with_chain:
-        raise CommandFailedError(
-            "No server that answers has a chain: there is nothing to continue."
-        )
+        raise CliFailureError("No server that answers has a chain: there is nothing to continue.")
     chains = {status["chain"] for status in with_chain.values()}
     if len(chains) > 1:
         description = "; ".join(
             f"{uid} has {status['chain']}" for uid, status in with_chain.items()
         )
-        raise CommandFailedError(
+        raise CliFailureError(
             f"The servers have different chains: {description}. "
             "Stop those whose chain you want to give up."
         )
@@ -157,12 +155,12 @@ def _refuse_if_quorum_answers(
         message = f"Not done: {describe_live_quorum(alive, voters=voters)}."
         if alive != voters:
             message += " Replace the missing members with 'multipaxos members replace OLD NEW'."
-        raise CommandFailedError(message)
+        raise CliFailureError(message)
 
 
 def _refuse_if_chain_obsolete(uid: str, status: Mapping[str, Any]) -> None:
     if "given_up_for" in status:
-        raise CommandFailedError(
+        raise CliFailureError(
             f"Not done: the chain of {uid} was given up when the cluster was recovered or restored "
             f"as chain {status['given_up_for']}. Start the servers of that one, which would "
             "otherwise be given up in turn. If they are gone for good too, use --force"
@@ -172,7 +170,7 @@ def _refuse_if_chain_obsolete(uid: str, status: Mapping[str, Any]) -> None:
 
 def _refuse_if_removed(uid: str, status: Mapping[str, Any]) -> None:
     if status["phase"] == "removed":
-        raise CommandFailedError(
+        raise CliFailureError(
             f"Not done: {uid} was removed from the cluster, and lacks every write since then. "
             "Start a member, or restore a backup. If nothing newer is left, use --force."
         )
@@ -197,7 +195,7 @@ def _refuse_if_quorum_may_run(
     statuses = successful_statuses(responses)
     voting = [uid for uid, status in statuses.items() if uid in voters and has_vote(status)]
     if running and quorums.can_decide([*running, *voting]):
-        raise CommandFailedError(
+        raise CliFailureError(
             f"Not done: something still accepts connections at {format_names(running)}, "
             "so a majority may be alive. "
             "'multipaxos status' says why they cannot be asked. Repair that, or switch "

@@ -40,7 +40,7 @@ from multipaxos.runtime.operations.restore import (
 )
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.backup_file import USERS_DIGEST, USERS_NUMBER, BackupHeader
-from multipaxos.runtime.storage.base import SUFFIXES
+from multipaxos.runtime.storage.base import STATE_FILE_SUFFIXES
 from multipaxos.runtime.storage.file_system import REAL_FILES
 
 STATUS_TIMEOUT_SECONDS = 2.0
@@ -211,7 +211,7 @@ def _copy(path: Path, file: IO[bytes]) -> None:
 
 
 def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
-    for suffix in SUFFIXES.values():
+    for suffix in STATE_FILE_SUFFIXES.values():
         state = directory / f"{uid}{suffix}"
         if os.path.lexists(state):
             raise BadInputError(

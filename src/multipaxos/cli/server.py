@@ -13,8 +13,8 @@ from multipaxos.cli.framework.parameters import (
     file_option,
     host_and_port,
     is_given,
+    listen_ip_address,
     option,
-    own_address,
     quiet_option,
     read_config,
     require_server,
@@ -43,7 +43,7 @@ from multipaxos.configuration.server_defaults import LOG_FORMATS, ServerDefaults
 @click.option(
     "--listen",
     metavar="ADDRESS",
-    type=own_address,
+    type=listen_ip_address,
     help="Listen at this address of the machine, 0.0.0.0 for all, instead of the configured one.",
 )
 @option(

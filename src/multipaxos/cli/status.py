@@ -16,7 +16,7 @@ from multipaxos.cli.cluster_access.alarms import (
     describe_split_brain,
     format_names,
     has_quorum,
-    is_refusal,
+    is_error_from_running_server,
     lost_majority_advice,
     peers_in_contact_with,
     quorum_health,
@@ -302,7 +302,7 @@ def _describe_missing_status(
 
 
 def _describe_error(error: ClientError) -> str:
-    if is_refusal(error):
+    if is_error_from_running_server(error):
         problem = "runs, but cannot be asked"
     elif isinstance(error, OtherServerError):
         problem = "belongs to another cluster"

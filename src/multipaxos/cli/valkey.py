@@ -17,7 +17,7 @@ import click
 from multipaxos.cli.cluster_access.connections import login_option_values
 from multipaxos.cli.cluster_access.join_variables import uses_join_variables
 from multipaxos.cli.cluster_access.targets import Targets, cluster_options, read_targets
-from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError, as_sentence
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError, as_sentence
 from multipaxos.cli.framework.parameters import (
     FilePath,
     ParsedType,
@@ -25,7 +25,7 @@ from multipaxos.cli.framework.parameters import (
     refuse_options,
     seconds_option,
 )
-from multipaxos.cli.proxy import can_reread
+from multipaxos.cli.proxy import can_reread_config_files
 from multipaxos.client import (
     AsyncValue,
     connect_async,
@@ -234,7 +234,7 @@ def _run(work: Coroutine[Any, Any, None]) -> None:
     except NotStartedError as error:
         raise BadInputError(f"The keeper {error}.") from error
     except FormatError as error:
-        raise CommandFailedError(as_sentence(str(error))) from error
+        raise CliFailureError(as_sentence(str(error))) from error
 
 
 async def _run_keeper(options: "KeeperOptions", log: "PrintedLog", *, only_checks: bool) -> None:
@@ -298,7 +298,7 @@ class _Connector:
         """Reload the configuration, and return whether its servers have changed."""
         before = self._targets.servers
         parameters = self._parameters
-        if can_reread(parameters):
+        if can_reread_config_files(parameters):
             with suppress(click.ClickException, ConfigError):
                 self._targets = read_targets(
                     parameters["config_path"], parameters["via"], CHECK_SECONDS

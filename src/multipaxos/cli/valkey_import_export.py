@@ -18,7 +18,7 @@ from typing_extensions import override
 
 from multipaxos.cli.cluster_access.failures import to_cli_error
 from multipaxos.cli.framework.atomic_files import write_atomically
-from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.inspect import read_backup
 from multipaxos.client import AuthenticationError, ClientError, CommandError
 from multipaxos.client.protocol.error_messages import parse_noperm_user
@@ -63,7 +63,7 @@ async def export_to(
     for write in skipped:
         _print_skipped(write)
     if skipped:
-        raise CommandFailedError(f"{path} was written, but lacks the writes above.")
+        raise CliFailureError(f"{path} was written, but lacks the writes above.")
     log.info_event("exported", f"has written {path}")
 
 
@@ -109,7 +109,7 @@ async def _transfer_context(
     except OSError as error:
         raise BadInputError(f"{failure}: {error.strerror or error}.") from error
     except KeeperError as error:
-        raise CommandFailedError(f"{failure}: {error}.") from error
+        raise CliFailureError(f"{failure}: {error}.") from error
     finally:
         await stored_log.close()
 

@@ -46,7 +46,7 @@ from multipaxos.client.member_list import Member, MemberList, require_members
 from multipaxos.client.sessions.reconfiguration import Reconfiguration
 from multipaxos.client.transport.backend import blocking, run_blocking
 from multipaxos.machines.keyspace.entries import TTL_NO_EXPIRY, TTL_NO_KEY
-from multipaxos.machines.pipelines import pack_conditional
+from multipaxos.machines.pipelines import pack_conditional_transaction
 from multipaxos.machines.texts.patterns import escape_pattern
 
 P = ParamSpec("P")
@@ -309,7 +309,7 @@ class AsyncMethods(BaseStore):
         if not keys:
             return {}
         commands: list[Any] = [("MGET", *keys), *map(version_stamp_command, keys)]
-        transaction = pack_conditional((), commands)
+        transaction = pack_conditional_transaction((), commands)
         values, *stamps = await self._execute_typed(transaction, timeout_seconds, tuple)
         return dict(zip(keys, map(Version, values, to_strings(stamps)), strict=True))
 
@@ -371,7 +371,9 @@ class AsyncMethods(BaseStore):
         >>> dictionary.transaction({"stock": "3"}, ("DECR", "stock")) is None
         True
         """
-        command = pack_conditional(starmap(transaction_condition, watched.items()), commands)  # type: ignore[arg-type]
+        command = pack_conditional_transaction(
+            starmap(transaction_condition, watched.items()), commands
+        )  # type: ignore[arg-type]
         results = await self._execute_typed(command, timeout_seconds, tuple, NoneType)
         return None if results is None else list(results)
 

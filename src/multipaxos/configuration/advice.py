@@ -14,7 +14,7 @@ _COMMAND = re.compile(
 )
 
 
-def with_options(message: str, options: Mapping[str, object]) -> str:
+def add_options_to_commands(message: str, options: Mapping[str, object]) -> str:
     """
     Append the *options* that have a value to each quoted client command in *message*.
 

@@ -41,7 +41,7 @@ from multipaxos.chain.settings import Membership, Settings
 from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.limits import (
     HISTORY_MAX,
-    TOP_KEYS,
+    TOP_LEVEL_CONFIG_KEYS,
     VALUE_BYTES_MAX,
     is_cluster_name,
     is_uid,
@@ -240,7 +240,7 @@ def _errors_with_path(path: Path | str) -> Iterator[None]:
 
 def read_config(document: Mapping[str, object], path: Path, *, reads_password: bool) -> Config:
     """Return the cluster that *document*, the content of the file *path*, describes."""
-    read_table(document, "", TOP_KEYS)
+    read_table(document, "", TOP_LEVEL_CONFIG_KEYS)
     history = read_table(document.get("history", {}), "history", ["links_max"])
     limits = read_table(document.get("limits", {}), "limits", ["value_bytes_max"])
     user = document.get("client_user")

@@ -17,7 +17,7 @@ HISTORY_MAX = 10_000
 
 FILE_KEYS = ("client_password_file", "users_file", "audit_file", "cluster_key_file")
 TABLES = ("servers", "options", "settings", "history", "limits", "tls")
-TOP_KEYS = ("cluster", "client_user", "hold_version", *FILE_KEYS, *TABLES)
+TOP_LEVEL_CONFIG_KEYS = ("cluster", "client_user", "hold_version", *FILE_KEYS, *TABLES)
 """The keys at the top level of a configuration."""
 
 END_OF_LINK = 2**53 - 1

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.limits import TOP_KEYS
+from multipaxos.configuration.limits import TOP_LEVEL_CONFIG_KEYS
 from multipaxos.configuration.toml_values import read_table
 from multipaxos.configuration.users import check_user_name
 from multipaxos.text_file import read_text, user_path
@@ -52,7 +52,7 @@ def parse_section(section: object) -> PatroniSection:
     options = {key: value for key, value in section.items() if key not in PATRONI_KEYS}
     known_keys = ["hosts", *STRING_KEYS]
     if "servers" in options:
-        known_keys += TOP_KEYS
+        known_keys += TOP_LEVEL_CONFIG_KEYS
     read_table(options, "", known_keys)  # Rejects unknown keys.
     for key in STRING_KEYS:
         if key in options and not (isinstance(options[key], str) and options[key]):

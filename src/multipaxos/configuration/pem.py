@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509 import Certificate, load_pem_x509_certificates
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.private_file import check_private, read_with_mode
+from multipaxos.configuration.private_file import check_private_permissions, read_with_mode
 
 FILE_BYTES_MAX = 2**20
 
@@ -64,5 +64,5 @@ def _read_key(path: Path) -> PrivateKeyTypes:
     except (ValueError, UnsupportedAlgorithm) as error:
         raise ConfigError(f"the file {path} holds no private key in PEM") from error
     # Checked last: a certificate that was given as the key is rightly public.
-    check_private(path, mode)
+    check_private_permissions(path, mode)
     return key

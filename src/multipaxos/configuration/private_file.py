@@ -13,7 +13,7 @@ def read_private(path: Path, key: str, *, bytes_max: int) -> bytes:
     """Return the first *bytes_max* bytes of a private file. A ConfigError names setting *key*."""
     try:
         content, mode = read_with_mode(path, bytes_max=bytes_max)
-        check_private(path, mode)
+        check_private_permissions(path, mode)
     except ConfigError as error:
         raise ConfigError(f"{key}: {error}") from error
     return content
@@ -28,7 +28,7 @@ def read_with_mode(path: Path, *, bytes_max: int) -> tuple[bytes, int]:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
 
 
-def check_private(path: Path, mode: int) -> None:
+def check_private_permissions(path: Path, mode: int) -> None:
     """Raise ConfigError if *mode* gives access to others than the file's owner and group."""
     # Windows has access control lists instead, and reports every file as open to all.
     if mode & stat.S_IRWXO and sys.platform != "win32":

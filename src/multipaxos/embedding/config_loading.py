@@ -10,7 +10,7 @@ from multipaxos.configuration.validation import config_problems, normalize_confi
 from multipaxos.runtime.operations.restore import backup_path
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.storage import default_directory
-from multipaxos.runtime.storage.base import SUFFIXES
+from multipaxos.runtime.storage.base import STATE_FILE_SUFFIXES
 
 
 def read_config(config: Config | Path | str | None) -> Config:
@@ -29,7 +29,9 @@ def state_directory(config: Config, uid: str) -> Path:
     # Releases up to 0.9.0 ignored state_dir, and their state must still be found.
     with suppress(ConfigError):
         legacy_directory = default_directory(config.cluster)
-        state_files = (legacy_directory / f"{uid}{suffix}" for suffix in SUFFIXES.values())
+        state_files = (
+            legacy_directory / f"{uid}{suffix}" for suffix in STATE_FILE_SUFFIXES.values()
+        )
         if any(map(os.path.lexists, (*state_files, backup_path(legacy_directory, uid)))):
             return legacy_directory
     return config.options.state_dir

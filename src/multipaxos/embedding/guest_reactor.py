@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from twisted.internet.posixbase import PosixReactorBase
 from typing_extensions import override
 
-from multipaxos.loop.timers import use_boot_time
+from multipaxos.loop.timers import use_monotonic_clock
 from multipaxos.system.clock import boot_seconds
 
 RESCHEDULE_THRESHOLD_SECONDS = 0.0001
@@ -60,7 +60,7 @@ class GuestReactor(PosixReactorBase):
         self._is_initialized = False
         super().__init__()
         self._is_initialized = True
-        use_boot_time(self, clock)
+        use_monotonic_clock(self, clock)
 
     def call_later_unguarded(self, seconds: float, action: Callable[[], object]) -> Any:
         """Like callLater, for the program's own code: its exceptions do not concern the server."""

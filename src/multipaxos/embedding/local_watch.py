@@ -20,7 +20,7 @@ from multipaxos.machines.execution.pipelined import unwrap_machine
 from multipaxos.machines.guard import key_watch_problem
 from multipaxos.machines.state_machine import apply_safely
 from multipaxos.machines.texts import from_python_string, to_python_strings
-from multipaxos.machines.versions.conversions import downgrade_command, upgrade_output
+from multipaxos.machines.versions.conversions import downgrade_command, output_in_newest_format
 from multipaxos.runtime.node.change_log import (
     ChangePosition,
     ChangesMissingError,
@@ -162,7 +162,7 @@ def _current_value(replica: BaseReplicatedValue, key: str | None) -> Any:
         read = ("GET",) if key is None else ("GET", key)
         # The cluster may run an older version of the state machine, with another encoding.
         _, result = apply_safely(machine, state, downgrade_command(machine, read))
-        value = upgrade_output(machine, result)
+        value = output_in_newest_format(machine, result)
         return value if isinstance(value, str) else None
     if key is not None:
         return state.get(key) if isinstance(state, Map) else None

@@ -45,7 +45,7 @@ from multipaxos.client.wire import (
     refusal_if_invalid,
     strings_to_bytes,
 )
-from multipaxos.configuration.advice import with_options
+from multipaxos.configuration.advice import add_options_to_commands
 from multipaxos.configuration.config import Config, ConfigError
 from multipaxos.configuration.toml_values import SECONDS_MAX
 from multipaxos.embedding.atomic import EmbeddedAtomicRunner
@@ -290,7 +290,7 @@ class ReplicatedValue(AsyncMethods):
             server.halt_after_error(sys.exception())
 
     def _warn(self, notice: str) -> None:
-        notice = with_options(notice, {"--config": self.options.config.path})
+        notice = add_options_to_commands(notice, {"--config": self.options.config.path})
         _log.warning("server %s: %s", self.options.uid, notice)
 
     async def wait_until_ready(self, timeout_seconds: float | None = None) -> None:

@@ -40,9 +40,9 @@ HOSTS_MAX = 4096
 class LoginThrottle:
     """Decides which login attempts get a delayed reply."""
 
-    def __init__(self, seconds: Callable[[], float]) -> None:
-        """*seconds* returns the current time."""
-        self._now = seconds
+    def __init__(self, now: Callable[[], float]) -> None:
+        """*now* returns the current time."""
+        self._now = now
         self._failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
         """For each host, the number of its wrong passwords and the time of the last one."""
         self._past_logins: OrderedDict[tuple[str, str], None] = OrderedDict()
@@ -71,12 +71,12 @@ class LoginThrottle:
 class FailedLoginLog:
     """Logs wrong passwords at a bounded rate."""
 
-    def __init__(self, clock: Scheduler, alert: Callable[..., None]) -> None:
-        """*alert* writes a warning to the log."""
+    def __init__(self, clock: Scheduler, log_warning: Callable[..., None]) -> None:
+        """*log_warning* writes a warning to the log."""
         self.is_throttled = False
         """Whether a line was logged so recently that the next one must wait."""
         self._clock = clock
-        self._alert = alert
+        self._log_warning = log_warning
         self._throttle_timer = Timeout()
         self._unreported_count = 0
         """The number of wrong passwords that have not been reported in the log yet."""
@@ -109,7 +109,7 @@ class FailedLoginLog:
             user, address = self._last_failure
             description = "a wrong password" if count == 1 else f"{count} wrong passwords, the last"
             text = f"refused {description} for {user or 'an unknown user'} from {address}"
-            self._alert("wrong password", text, count=count, user=user, address=address)
+            self._log_warning("wrong password", text, count=count, user=user, address=address)
             self._throttle_timer.set(self._clock, LOG_INTERVAL_SECONDS, self._log)
 
 

@@ -60,7 +60,7 @@ def main() -> int:
 def _run_server(directory: Path, launch_config: dict[str, Any]) -> int:
     locks = ByteLocks(directory)
     # Continue in an orphaned child, so that an application that waits for its children cannot hang.
-    if not native.as_orphan(lambda: _take_lock(locks)):
+    if not native.run_daemonized(lambda: _take_lock(locks)):
         return 0
     fingerprint = launch_config["fingerprint"]
     failure = read_status(directory).failure
@@ -96,7 +96,7 @@ def _take_lock(locks: ByteLocks) -> bool:
 def _run_proxy(directory: Path, launch_config: dict[str, Any]) -> int:
     locks = ByteLocks(directory, PROXY_LOCK_FILE)
     # A client that connects during the slow imports waits in the socket's backlog.
-    listener = native.as_orphan(lambda: _listen_and_lock(locks, *launch_config["address"]))
+    listener = native.run_daemonized(lambda: _listen_and_lock(locks, *launch_config["address"]))
     if listener is None:
         return 0
     in_use_byte = FIRST_IN_USE_BYTE + launch_config["fingerprint"]

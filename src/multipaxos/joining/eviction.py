@@ -29,7 +29,7 @@ from multipaxos.joining.fork_safe_log import log
 from multipaxos.joining.generated_files import proxy_passwords
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.clock import boot_seconds
-from multipaxos.system.threads import sleep_for_new_thread, start_daemon
+from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
 
 POLL_SECONDS = 0.2
 TIMEOUT_SECONDS = 10.0
@@ -139,7 +139,7 @@ class Evictor:
         self._cursor = Random().getrandbits(32)
         self._warn_at: float | None = boot_seconds() + WARN_AFTER_SECONDS
         # Bind these now: if gevent monkey-patches them later, a native thread needs the originals.
-        self._sleep = sleep_for_new_thread()
+        self._sleep = gevent_safe_sleep_function()
         self._new_socket = socket.socket
 
     def run(self) -> None:

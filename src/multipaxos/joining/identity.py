@@ -34,7 +34,7 @@ def read_directory_owner(directory: Path) -> Entry | None:
     return parse_entry(text, str(directory / OWNER_FILE)) if text else None
 
 
-def check_owner(directory: Path, entry: Entry) -> None:
+def check_directory_owner(directory: Path, entry: Entry) -> None:
     """Raise ConfigError if *directory* belongs to another entry, whose state would be ignored."""
     owner = read_directory_owner(directory)
     if owner is None:
@@ -52,7 +52,7 @@ def check_owner(directory: Path, entry: Entry) -> None:
         )
 
 
-def check_directory_expanded(settings: JoinSettings) -> str | None:
+def check_no_unexpanded_variables(settings: JoinSettings) -> str | None:
     """
     Raise ConfigError if a voter's directory was given with quotes or an unexpanded variable.
 
@@ -92,7 +92,7 @@ def find_local_entry(settings: JoinSettings) -> Entry | ClientOnly:
             f"{ENVIRONMENT_VARIABLES['me']}"
         )
     if matches:
-        check_owner(settings.directory, matches[0])
+        check_directory_owner(settings.directory, matches[0])
         return matches[0]
     # An entry that has left the list may still be a member, and then the quorum may need it.
     if owner is not None and (me is None or owner not in entries):

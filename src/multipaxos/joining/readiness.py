@@ -28,8 +28,8 @@ from multipaxos.joining.identity import (
 from multipaxos.joining.peer_list import Entry, parse_entry
 from multipaxos.joining.settings import (
     CLUSTER_NAME,
+    DISABLE_SERVER_VARIABLE,
     ENVIRONMENT_VARIABLES,
-    STOPPED_VARIABLE,
     JoinSettings,
 )
 from multipaxos.joining.tls import SharedSecretTlsConnector
@@ -50,7 +50,7 @@ class ProbeResult(NamedTuple):
 def check_ready(settings: JoinSettings, timeout_seconds: float) -> str:
     """Return why this replica is ready. Raises ConfigError or OSError if it is not."""
     if settings.is_server_disabled:
-        return f"{STOPPED_VARIABLE} is set"
+        return f"{DISABLE_SERVER_VARIABLE} is set"
     # This replica's entry in the peer list. The setting "me" names it, if it is set.
     local_entry = find_local_entry(settings)
     if isinstance(local_entry, ClientOnly) and not local_entry.is_certain:

@@ -15,7 +15,7 @@ from typing import Any
 from multipaxos.configuration.config import Address, load_config
 from multipaxos.joining.directory import CONFIG_FILE, ByteLocks, ServerStatus
 from multipaxos.joining.generated_files import write_files
-from multipaxos.joining.identity import check_owner
+from multipaxos.joining.identity import check_directory_owner
 from multipaxos.joining.peer_list import Entry, resolve_entry
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.joining.status_reporter import ReplicaStatusReporter
@@ -34,7 +34,7 @@ def serve(
     settings = JoinSettings.from_launch_config(directory, launch_config)
     local_entry = Entry(*launch_config["own"])
     entries = settings.entries
-    check_owner(directory, local_entry)
+    check_directory_owner(directory, local_entry)
     write_files(settings, local_entry)
     peers = [entry for entry in entries if entry != local_entry]
     # The feature "reads" lets a master answer reads locally while it holds its lease.

@@ -51,7 +51,7 @@ ENVIRONMENT_VARIABLES = {
     "metrics": "MULTIPAXOS_METRICS",
     "settings": "MULTIPAXOS_SETTINGS",
 }
-STOPPED_VARIABLE = "MULTIPAXOS_STOPPED"
+DISABLE_SERVER_VARIABLE = "MULTIPAXOS_STOPPED"
 ISOLATED_VARIABLE = "MULTIPAXOS_ISOLATED"
 """Holds the port and the directory of a test run's private cluster, with a space between them."""
 
@@ -318,7 +318,7 @@ def _load_or_create_secret(directory: Path) -> tuple[str, ...]:
 
 
 def _is_stopped() -> bool:
-    value = os.environ.get(STOPPED_VARIABLE, "").strip()
+    value = os.environ.get(DISABLE_SERVER_VARIABLE, "").strip()
     if value.lower() not in ("", "0", "false", "no", "1", "true", "yes"):
-        raise ConfigError(f"{STOPPED_VARIABLE} must be 1 or 0, not {value!r}")
+        raise ConfigError(f"{DISABLE_SERVER_VARIABLE} must be 1 or 0, not {value!r}")
     return value.lower() in ("1", "true", "yes")

@@ -12,7 +12,7 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Any
 
-from multipaxos.configuration.advice import with_options
+from multipaxos.configuration.advice import add_options_to_commands
 from multipaxos.joining.directory import (
     CONFIG_FILE,
     OWNER_FILE,
@@ -150,7 +150,7 @@ class ReplicaStatusReporter:
             )
 
     def _with_config_option(self, text: str) -> str:
-        return with_options(text, {"--config": self._directory / CONFIG_FILE})
+        return add_options_to_commands(text, {"--config": self._directory / CONFIG_FILE})
 
 
 def membership_commands(membership: Charter, entries: Sequence[Entry]) -> Iterator[str]:

@@ -33,8 +33,8 @@ from multipaxos.joining.fork_safe_log import log
 from multipaxos.joining.generated_files import write_files
 from multipaxos.joining.identity import (
     ClientOnly,
-    check_directory_expanded,
-    check_owner,
+    check_directory_owner,
+    check_no_unexpanded_variables,
     check_startable,
     check_writable,
     find_local_entry,
@@ -44,11 +44,11 @@ from multipaxos.joining.launch import launch_server
 from multipaxos.joining.log_forwarding import forward_log
 from multipaxos.joining.peer_list import Entry, format_entries
 from multipaxos.joining.proxy_supervisor import ProxySupervisor
-from multipaxos.joining.settings import STOPPED_VARIABLE, JoinSettings
+from multipaxos.joining.settings import DISABLE_SERVER_VARIABLE, JoinSettings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import reset_after_fork
 from multipaxos.system.native import native
-from multipaxos.system.threads import sleep_for_new_thread
+from multipaxos.system.threads import gevent_safe_sleep_function
 
 POLL_SECONDS = 0.25
 STOP_POLLS = 1000
@@ -112,9 +112,9 @@ class Supervisor:
         """Supervise with *settings* until *pool* is closed. Raises ConfigError or OSError."""
         try:
             if settings.me in settings.entries or settings.is_local_only:
-                check_directory_expanded(settings)
+                check_no_unexpanded_variables(settings)
             if settings.me is not None and settings.me in settings.entries:
-                check_owner(self._directory, settings.me)
+                check_directory_owner(self._directory, settings.me)
             self._locks.open()
             self._write_files_for_cli(settings)
         except (NotADirectoryError, FileExistsError):
@@ -204,7 +204,7 @@ class Supervisor:
     def _start_thread(self) -> None:
         self._thread_token = token = object()
         # Thread.start would wait, and under gevent that runs other code in the middle of a fork.
-        _thread.start_new_thread(self._supervise, (token, sleep_for_new_thread()))
+        _thread.start_new_thread(self._supervise, (token, gevent_safe_sleep_function()))
 
     def _supervise(self, token: object, sleep: Callable[[float], object]) -> None:
         self._running_thread_tokens.add(token)
@@ -242,7 +242,7 @@ class Supervisor:
             with suppress(OSError):  # On a full disk, wait until the read position can be saved.
                 forward_log(self._directory, self._locks, discards=is_log_stale)
         if self._settings.is_server_disabled:
-            raise ConfigError(f"{STOPPED_VARIABLE} is set")
+            raise ConfigError(f"{DISABLE_SERVER_VARIABLE} is set")
         self._locks.mark_in_use(self._settings.fingerprint)
         if self._has_server != had_server:
             self._handle_server_start_or_exit()
@@ -322,7 +322,7 @@ class Supervisor:
             self._problem = f"this replica is only a client, because {local_entry.reason}"
             self._log_once(logging.WARNING, self._problem, from_any_process=from_any_process)
             return None
-        if warning := check_directory_expanded(settings):
+        if warning := check_no_unexpanded_variables(settings):
             self._log_once(logging.WARNING, warning, from_any_process=from_any_process)
         self._log_once(
             logging.INFO,

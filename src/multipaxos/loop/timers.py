@@ -68,7 +68,7 @@ class BootTimeClock:
             self._set_alarm(min((deadline for deadline, _ in pending.values()), default=inf))
 
 
-def use_boot_time(reactor: Any, seconds: Callable[[], float] = boot_seconds) -> None:
+def use_monotonic_clock(reactor: Any, seconds: Callable[[], float] = boot_seconds) -> None:
     """
     Make *reactor* read the time from the function *seconds* instead of the wall clock.
 

@@ -55,12 +55,12 @@ def freeze(value: Any) -> State:
     return value
 
 
-def thaw(state: State) -> Any:
+def to_json_value(state: State) -> Any:
     """Convert *state* to a JSON value; the inverse of :func:`freeze`."""
     if isinstance(state, tuple):
-        return [thaw(item) for item in state]
+        return [to_json_value(item) for item in state]
     if isinstance(state, Map):
-        return map_values(thaw, dict(state.items()))
+        return map_values(to_json_value, dict(state.items()))
     return state
 
 

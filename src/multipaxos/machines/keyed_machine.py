@@ -57,7 +57,7 @@ from multipaxos.machines.keyspace.databases import (
     split_database,
     split_qualified_key,
 )
-from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, ENCODING_V2_V3, Encoding
+from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, ENCODING_V2_V3, StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     Entries,
     as_entries,
@@ -71,7 +71,7 @@ from multipaxos.machines.keyspace.injected_arguments import (
     split_size_limit,
 )
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.keyspace.pages import HIDDEN_EXPIRY
+from multipaxos.machines.keyspace.pages import HIDDEN_ENTRY_EXPIRY
 from multipaxos.machines.keyspace.quota import SizedState
 from multipaxos.machines.state_machine import (
     Change,
@@ -164,7 +164,7 @@ class KeyedMachine(StateMachine):
     keeps_time = True  # Keys can expire.
     commands: ClassVar[Declarations] = COMMANDS
     """The commands of this version, by name."""
-    encoding: ClassVar[Encoding] = CURRENT_ENCODING
+    encoding: ClassVar[StorageEncoding] = CURRENT_ENCODING
     """How this version represents bytes as text, and the limits that it applies."""
     is_from_this_package: ClassVar[bool]
     """Whether this class is one of the built-in machines, and not a user's subclass of one."""
@@ -768,6 +768,6 @@ def _expiries_in_database(entries: Entries, keys: Iterable[str] | None) -> list[
         (expires_at, key)
         for key in (entries if keys is None else keys)
         if type(entry := get_entry(key)) is tuple
-        and entry[1] != HIDDEN_EXPIRY  # That expiry marks the internal pages of B+ trees.
+        and entry[1] != HIDDEN_ENTRY_EXPIRY  # That expiry marks the internal pages of B+ trees.
         and (expires_at := expiry_time_or_lease_key(get_entry, entry)) is not None
     ]

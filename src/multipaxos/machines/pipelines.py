@@ -201,7 +201,7 @@ def possible_command_names(command: Command) -> Collection[str]:
     return command.command_names if type(command) is LargeRequest else command
 
 
-def pack(commands: Sequence[Command], *, reads: bool) -> Command:
+def pack_pipeline(commands: Sequence[Command], *, reads: bool) -> Command:
     """
     Pack *commands* into one flat tuple, in which each command is preceded by its length.
 
@@ -234,10 +234,12 @@ def pack_transaction(watched: Mapping[str, str | None], commands: Sequence[Comma
     >>> pack_transaction({"a": "1", "b": None}, [("INCR", "a")])
     ('TRANSACTION', '3', 'WATCHED', 'a', '1', '2', 'WATCHED', 'b', '2', 'INCR', 'a')
     """
-    return pack_conditional([expect_value(*item) for item in watched.items()], commands)
+    return pack_conditional_transaction([expect_value(*item) for item in watched.items()], commands)
 
 
-def pack_conditional(conditions: Iterable[Command], commands: Sequence[Command]) -> Command:
+def pack_conditional_transaction(
+    conditions: Iterable[Command], commands: Sequence[Command]
+) -> Command:
     """
     Pack *commands* into a transaction that runs only if all *conditions* hold.
 
@@ -322,8 +324,8 @@ def pack_script_effects(
 ) -> Command:
     """Pack a script's *writes*, its *result* and optionally its *time* into one transaction."""
     if time is None:
-        return pack_conditional([(SCRIPT_REPLY, *result)], writes)
-    return pack_conditional([(SCRIPT_REPLY, *result), (AT_TIME, str(time))], writes)
+        return pack_conditional_transaction([(SCRIPT_REPLY, *result)], writes)
+    return pack_conditional_transaction([(SCRIPT_REPLY, *result), (AT_TIME, str(time))], writes)
 
 
 def is_script_effects(request: Command) -> bool:
@@ -346,7 +348,7 @@ def _first_part(request: Command) -> Command:
 
 def unpack(pipeline: Command) -> tuple[Command, ...]:
     """
-    Return the commands that :func:`pack` put into *pipeline*; ValueError if it is malformed.
+    Return the commands that :func:`pack_pipeline` put into *pipeline*; ValueError if it is malformed.
 
     >>> unpack(("READS", "2", "GET", "a", "1", "DBSIZE"))
     (('GET', 'a'), ('DBSIZE',))

@@ -11,7 +11,7 @@ remembers its last write's result, so that a retry gets the same answer and is n
 from collections.abc import Sequence
 
 from multipaxos.machines.charter import Charter
-from multipaxos.machines.commands.stream_info import reports_idle_times
+from multipaxos.machines.commands.stream_info import reports_stream_idle_times
 from multipaxos.machines.keyed_machine import INDIRECT_READ_COMMANDS, POP_LIKE_COMMANDS
 from multipaxos.machines.keyspace.cost import READ_TOO_SLOW
 from multipaxos.machines.pipelines import (
@@ -104,7 +104,7 @@ def needs_link(read: Command) -> bool:
     This is true of a read that reports a stream's idle times. Those must not decrease after a
     failover, and only a log entry records the current time for all servers.
     """
-    return reports_idle_times(read)
+    return reports_stream_idle_times(read)
 
 
 def none_too_slow(results: Sequence[Result]) -> bool:

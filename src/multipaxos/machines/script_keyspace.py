@@ -39,7 +39,7 @@ from multipaxos.machines.pipelines import (
 )
 from multipaxos.machines.state_machine import Command, CommandFailedError, Failure, Result, State
 from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
-from multipaxos.machines.versions.conversions import downgrade_command, upgrade_output
+from multipaxos.machines.versions.conversions import downgrade_command, output_in_newest_format
 
 UNMERGED_WRITES_MAX = 1000
 """
@@ -117,7 +117,7 @@ class ScriptKeyspace(Keyspace):
             result = machine.run_command(self, command)
         else:
             old_result = machine.run_command(self, downgrade_command(machine, command))
-            result = upgrade_output(machine, old_result)
+            result = output_in_newest_format(machine, old_result)
         if command[0] in STORAGE_DEPENDENT_READS and self.writes:
             self.reads_time = True
         has_failed = type(result) is Failure

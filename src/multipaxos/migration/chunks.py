@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Self
 
 from typing_extensions import override
 
-from multipaxos.migration.store_client import REFUSALS, Command, StoreClient
+from multipaxos.migration.store_client import REFUSAL_ERRORS, Command, StoreClient
 
 CHUNK_BYTES = 256 * 1024
 """The maximum size of a chunk, in bytes. Only a chunk with one element or string may be larger."""
@@ -190,7 +190,7 @@ def read_at_most(
     the reply, and the number of elements that the successful command asked for.
     """
     while count > 1:
-        with suppress(*REFUSALS):
+        with suppress(*REFUSAL_ERRORS):
             return store.execute(*build_read(count)), count
         count = max(1, count // 4)
     return store.execute(*build_read(1)), 1
@@ -242,7 +242,7 @@ class ScanChunk(CollectionChunk):
         chunks = super().read_chunks(store, key)
         try:
             first = [*islice(chunks, 1)]
-        except REFUSALS:
+        except REFUSAL_ERRORS:
             if store.execute(cls.length_command, key) > ELEMENTS_MAX:
                 raise
             return cls._read_by_sampling(store, key)

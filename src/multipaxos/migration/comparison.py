@@ -10,7 +10,7 @@ from typing import Any
 
 from multipaxos.migration.chunks import CollectionChunk, ValueChunk, WholeString
 from multipaxos.migration.reading import TTL_MISSING, SourceEntry, expiry_times, read_strings
-from multipaxos.migration.store_client import Command, RefusedError, StoreClient, is_error
+from multipaxos.migration.store_client import Command, StoreClient, StoreRefusedError, is_error
 from multipaxos.system.clock import boot_seconds
 
 EXPIRY_TOLERANCE_SECONDS = 5.0
@@ -103,7 +103,7 @@ def _has_chunk(chunk: ValueChunk, key: bytes, target: StoreClient) -> bool:
     """
     try:
         (reply,) = _query_target([chunk.verify_command(key)], target)
-    except RefusedError:
+    except StoreRefusedError:
         if not (halves := chunk.halves()):
             raise
         return all(_has_chunk(half, key, target) for half in halves)

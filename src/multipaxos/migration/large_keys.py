@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from multipaxos.machines.collections.tree import ITEM_BYTES
 from multipaxos.machines.keyspace.cost import COMMAND_MEMORY_BYTES_MAX, OBJECT_BYTES
-from multipaxos.system.memory import READ_FRACTION
+from multipaxos.system.memory import READ_MEMORY_FRACTION
 
 
 class _FullScanCommands(NamedTuple):
@@ -66,7 +66,7 @@ def commands_over_memory_limit(
         needed_bytes += OBJECT_BYTES * size.strings + size.characters
     reads, writes = _FULL_SCAN_COMMANDS[type_name]
     names: list[str] = []
-    read_bytes_max = READ_FRACTION * memory_bytes
+    read_bytes_max = READ_MEMORY_FRACTION * memory_bytes
     if needed_bytes > read_bytes_max:
         names += reads.split()
     if WRITTEN_COPIES * needed_bytes > COMMAND_MEMORY_BYTES_MAX:

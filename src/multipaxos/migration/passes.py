@@ -38,8 +38,8 @@ from multipaxos.migration.store_client import (
     ConnectionDroppedError,
     MigrationError,
     OutageError,
-    RefusedError,
     StoreClient,
+    StoreRefusedError,
     halves_of,
     server_identity,
 )
@@ -210,7 +210,7 @@ class Migration:
         """Delete the temporary (staging) keys left by interrupted copies, and reread the limits."""
         for number in self.databases.values():
             # Ignore a refusal: a user without access to staging keys cannot have created any.
-            with suppress(RefusedError):
+            with suppress(StoreRefusedError):
                 self._retry(partial(self._target.select, number))
                 self._retry(partial(delete_staging_keys, self._target))
         self.limits = self._retry(partial(TargetLimits.query, self._target))
@@ -409,7 +409,7 @@ class Migration:
             return action(batch)
         except ConnectionDroppedError as error:
             problem = f"{error}. {DROPPED_CONNECTION_HINT}"
-        except RefusedError as error:
+        except StoreRefusedError as error:
             problem = str(error)
         if len(batch) > 1:
             return sum(self._run_isolating_failures(action, half) for half in halves_of(batch))
@@ -445,7 +445,7 @@ class Migration:
                     cursor, scan_totals = self._retry(scan)
                     totals.add(scan_totals)
                     self._on_progress(totals.keys)
-            except RefusedError as error:  # SELECT or SCAN has failed, not a single key.
+            except StoreRefusedError as error:  # SELECT or SCAN has failed, not a single key.
                 self.failed_databases.add(database)
                 self._on_problem(database, None, str(error))
             self._stop_reading()

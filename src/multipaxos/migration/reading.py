@@ -21,9 +21,9 @@ from multipaxos.migration.chunks import (
     WholeString,
 )
 from multipaxos.migration.store_client import (
-    REFUSALS,
-    RefusedError,
+    REFUSAL_ERRORS,
     StoreClient,
+    StoreRefusedError,
     groups_of,
     halves_of,
     is_error,
@@ -156,7 +156,7 @@ def _read_entries_with_retries(source: StoreClient, keys: Sequence[bytes]) -> It
     even a single key is refused, its entry is yielded without a value.
     """
     unread = dict.fromkeys(keys)
-    with suppress(*REFUSALS):
+    with suppress(*REFUSAL_ERRORS):
         for entry in _read_entries(source, keys):
             del unread[entry.key]
             yield entry
@@ -172,7 +172,7 @@ def _entry_without_value(source: StoreClient, key: bytes) -> SourceEntry | None:
     """Return an entry whose value will be read in chunks, or None if *key* no longer exists."""
     try:
         ttl, type_name = source.execute_all([(b"PTTL", key), (b"TYPE", key)])
-    except RefusedError as error:
+    except StoreRefusedError as error:
         return SourceEntry(key, NO_TYPE, expires_at=None, value=None, refusal=str(error))
     if ttl == TTL_MISSING or type_name == NO_TYPE:
         return None

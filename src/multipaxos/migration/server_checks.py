@@ -8,8 +8,8 @@ from multipaxos.machines.keyspace.databases import DATABASES
 from multipaxos.migration.store_client import (
     MigrationError,
     OutageError,
-    RefusedError,
     StoreClient,
+    StoreRefusedError,
     is_multipaxos,
 )
 
@@ -86,7 +86,9 @@ def key_counts(store: StoreClient) -> dict[int, int]:
     sizes: dict[int, int] = {}
     if is_multipaxos(info) or not parse_keyspace_info(info):
         for number in DATABASES:
-            with suppress(RefusedError):  # There is no such database, or the user lacks rights.
+            with suppress(
+                StoreRefusedError
+            ):  # There is no such database, or the user lacks rights.
                 store.select(number)
                 sizes[number] = store.execute(b"DBSIZE")
         if not sizes:

@@ -63,11 +63,11 @@ class ConnectionDroppedError(OutageError):
     """
 
 
-class RefusedError(MigrationError):
+class StoreRefusedError(MigrationError):
     """A server has replied to a command with an error that would be the same next time."""
 
 
-REFUSALS = (RefusedError, ConnectionDroppedError)
+REFUSAL_ERRORS = (StoreRefusedError, ConnectionDroppedError)
 """The errors after which a request for less data may succeed."""
 
 
@@ -141,7 +141,7 @@ class StoreClient:
     def check_reply(self, reply: Any, name: bytes) -> Any:
         """Return *reply*, or raise RefusedError if it is an error. *name* is the command's name."""
         if is_error(reply):
-            raise RefusedError(f"the {self.role} refuses {name.decode()}: {reply}")
+            raise StoreRefusedError(f"the {self.role} refuses {name.decode()}: {reply}")
         return reply
 
     @cached_property
@@ -247,7 +247,7 @@ class StoreClient:
                 self.execute(b"SELECT", b"%d" % self.database)
         except ConnectionDroppedError as error:
             raise OutageError(str(error)) from error
-        except RefusedError as error:
+        except StoreRefusedError as error:
             raise MigrationError(str(error)) from error
 
     def _open_preferring_master(self) -> None:

@@ -20,10 +20,10 @@ from multipaxos.migration.chunks import CHUNK_BYTES, ValueChunk
 from multipaxos.migration.comparison import TargetStatus, compare
 from multipaxos.migration.reading import STRING, SourceEntry
 from multipaxos.migration.store_client import (
-    REFUSALS,
+    REFUSAL_ERRORS,
     Command,
-    RefusedError,
     StoreClient,
+    StoreRefusedError,
     groups_of,
 )
 from multipaxos.migration.streams import EntriesChunk
@@ -106,7 +106,7 @@ def _write_large(
             if not replaces and target.execute(b"EXISTS", entry.key):
                 commands = []  # Another client has created the key meanwhile.
             _commit(commands, target)
-        except REFUSALS:
+        except REFUSAL_ERRORS:
             # Delete the temporary key, to make room for the keys that are still to be copied.
             target.execute(b"DEL", staging_key)
             raise
@@ -120,7 +120,7 @@ def _commit(commands: Sequence[Command], target: StoreClient) -> None:
         return
     results = target.execute_all([(b"MULTI",), *commands, (b"EXEC",)])[-1]
     if results is None or (commands[-1][0], results[-1]) == (b"MSETNX", 0):
-        raise RefusedError("somebody else keeps writing it at the target")
+        raise StoreRefusedError("somebody else keeps writing it at the target")
     for command, result in zip(commands, results, strict=True):
         target.check_reply(result, command[0])
 
@@ -170,7 +170,7 @@ def _append_chunk(chunk: ValueChunk, staging_key: bytes, target: StoreClient) ->
     """
     try:
         target.execute_all(chunk.write_commands(staging_key))
-    except RefusedError:
+    except StoreRefusedError:
         # Do not retry a stream's entries in halves: each has its own XADD already, and some may
         # have been added.
         if isinstance(chunk, EntriesChunk) or not (halves := chunk.halves()):

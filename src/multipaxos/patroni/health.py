@@ -20,7 +20,7 @@ from multipaxos.client.sessions.reconfiguration import (
     unavailable_voters,
 )
 from multipaxos.client.transport.backend import run_blocking
-from multipaxos.configuration.advice import with_options
+from multipaxos.configuration.advice import add_options_to_commands
 from multipaxos.patroni.config_section import DcsSettings
 from multipaxos.system.clock import boot_seconds
 
@@ -47,7 +47,9 @@ def watch_health(section: DcsSettings, key: str, stop_event: Event) -> None:
                 if stop_event.is_set():
                     return
                 if warning and (warning != last_warning or number % CHECKS_PER_REMINDER == 0):
-                    _log.warning("%s", with_options(warning, {"--config": section.path or "FILE"}))
+                    _log.warning(
+                        "%s", add_options_to_commands(warning, {"--config": section.path or "FILE"})
+                    )
                 elif last_warning and not warning:
                     _log.info("the multipaxos store can tolerate a failure again")
                 last_warning = warning

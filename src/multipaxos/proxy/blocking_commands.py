@@ -14,7 +14,7 @@ from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.front_end.commands.proxy_protocol import Await, Leave
 from multipaxos.front_end.requests.pops import BlockedClient, PopSubmitter
 from multipaxos.machines.commands.waits import last_id_queries, resolve_last_ids
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.state_machine import Failure
 from multipaxos.proxy.requests import ProxyRequests
 from multipaxos.proxy.server_connection import ProxyEnvironment
@@ -45,7 +45,7 @@ class ProxyBlockedClients:
         self, requests: ProxyRequests, upstream: Upstream, environment: ProxyEnvironment
     ) -> None:
         """Send the waits to a server through *upstream*, and the pops through *requests*."""
-        self.unsent_leaves: list[Leave] = []
+        self.unsent_wait_cancellations: list[Leave] = []
         """The messages, not sent yet, that tell the server which clients have stopped waiting."""
         self._upstream = upstream
         self._clock = environment.clock
@@ -68,7 +68,7 @@ class ProxyBlockedClients:
             # sent to another server after a failover, ``$`` would stand for a later entry there,
             # and the entries in between would be missed.
             on_last_ids = partial(self._resolve_last_ids, waiter)
-            read_pipeline = pack(reads, reads=True)
+            read_pipeline = pack_pipeline(reads, reads=True)
             waiter.pop = self._pops.submit(
                 read_pipeline, record_outcome=lambda _: None, on_outcome=on_last_ids
             )
@@ -84,7 +84,7 @@ class ProxyBlockedClients:
             self._upstream.cancel(entry.call)
             # An attempt that was not refused may have put the client into the server's wait queue.
             if entry.call.unresolved_attempts:
-                self.unsent_leaves.append(Leave(entry.waiter_id))
+                self.unsent_wait_cancellations.append(Leave(entry.waiter_id))
                 self._upstream.flush_soon()
 
     def _resolve_last_ids(self, waiter: BlockedClient, outcome: Outcome) -> None:

@@ -268,11 +268,11 @@ class LoginContext:
     def _take_notifications(self) -> list[ProxyMessage]:
         """Remove and return the one-way messages that must now be sent to the server."""
         notifications = [
-            *self.blocked_clients.unsent_leaves,
+            *self.blocked_clients.unsent_wait_cancellations,
             *self._unsent_names.values(),
             *self.pubsub_feed.take_notifications(),
         ]
-        self.blocked_clients.unsent_leaves = []
+        self.blocked_clients.unsent_wait_cancellations = []
         self._unsent_names = {}
         return notifications
 
@@ -282,7 +282,7 @@ class LoginContext:
         assert connection is not None, "it has switched to one"
         assert connection.status is not None, "that can be used"
         self.server_switches += 1
-        self.blocked_clients.unsent_leaves = []
+        self.blocked_clients.unsent_wait_cancellations = []
         self._unsent_names = dict(self._client_names)
         self.pubsub_feed.resend_all_counts()  # The numbers of subscribers.
         address = format_endpoint(connection.server)

@@ -25,7 +25,7 @@ from multipaxos.front_end.requests.ids import new_client_id
 from multipaxos.loop.garbage_collection import THRESHOLDS
 from multipaxos.loop.keepalive import Keepalive
 from multipaxos.loop.lean_reactor import import_reactor
-from multipaxos.loop.timers import use_boot_time
+from multipaxos.loop.timers import use_monotonic_clock
 from multipaxos.loop.worker_thread import GIL_SWITCH_SECONDS
 from multipaxos.proxy.connection_settings import (
     REREAD_SECONDS,
@@ -101,7 +101,7 @@ class ProxyProcess:
         self._options = options
         self._log = _Log()
         self._reactor = reactor = import_reactor()
-        use_boot_time(reactor)
+        use_monotonic_clock(reactor)
         self._service_manager = ServiceManager(os.environ, os.getpid(), LOGGER.warning)
         self._keepalive = Keepalive(reactor, self._log.warning_event)
         self._resolver = Resolver(on_change=lambda: None)

@@ -30,7 +30,7 @@ from multipaxos.proxy.passwords import PasswordChecker
 from multipaxos.proxy.server_connection import Credentials, ProxyEnvironment
 from multipaxos.proxy.session import ProxyClientSession
 from multipaxos.runtime.node.internal_errors import InternalErrors
-from multipaxos.system.memory import CLIENTS_FRACTION, memory_limit_bytes
+from multipaxos.system.memory import CLIENTS_MEMORY_FRACTION, memory_limit_bytes
 
 LOGINS_MAX = 64
 """
@@ -68,7 +68,7 @@ class Proxy(Factory):
         make_worker: Callable[[LoginContext], object] = lambda _: None,
     ) -> None:
         """Connect to the servers. The proxy uses *own_credentials* only for health checks."""
-        bytes_max = min(CLIENT_BYTES_MAX, int(CLIENTS_FRACTION * memory_limit_bytes()))
+        bytes_max = min(CLIENT_BYTES_MAX, int(CLIENTS_MEMORY_FRACTION * memory_limit_bytes()))
         budget = MemoryBudget[Any](bytes_max, methodcaller("evict"))
         self.shared = SharedProxyState(
             environment=environment,

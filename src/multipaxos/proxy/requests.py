@@ -16,7 +16,7 @@ from msgspec import Raw, msgpack
 from msgspec.structs import replace
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
-from multipaxos.chain.proxy_sessions import NO_SPACE_FOR_RESULT, charged_size
+from multipaxos.chain.proxy_sessions import NO_SPACE_FOR_RESULT, large_result_bytes
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.broadcasts import NOOP_REQUEST
 from multipaxos.front_end.commands.proxy_protocol import Submit
@@ -72,7 +72,7 @@ class Submission:
     """Whether its client has left, so that the command must not be sent to any further server."""
 
 
-class SessionPool:
+class ProxySessionPool:
     """Sends requests under ids from a pool. Each client id has one request in flight at most."""
 
     def __init__(self, name: str, upstream: Upstream, environment: ProxyEnvironment) -> None:
@@ -176,7 +176,7 @@ class SessionPool:
     def _release(self, request_id: RequestID, call: ServerCall, outcome: Outcome) -> None:
         # The servers keep only the results of writes. 0 stands for any small result.
         result = outcome.result if call.is_write and isinstance(outcome, Chosen) else 0
-        if resp.fits_one_chunk(result) and not charged_size(result):
+        if resp.fits_one_chunk(result) and not large_result_bytes(result):
             self._ids.release(request_id)
             return
         self._ids_with_large_results.append(request_id)
@@ -204,7 +204,7 @@ class ProxyRequests:
 
     It implements :class:`~multipaxos.front_end.requests.interface.Requests`. The request ids that
     callers pass to its methods are used only within the proxy. The servers see different ids, which
-    :class:`SessionPool` assigns.
+    :class:`ProxySessionPool` assigns.
     """
 
     def __init__(
@@ -224,7 +224,7 @@ class ProxyRequests:
         self.on_ready: Callable[[], None] = lambda: None
         self.on_blocked_by_script: Callable[[], None] = lambda: None
         upstream.on_blocked_by_script = lambda: self.on_blocked_by_script()  # noqa: PLW0108 - the callback is set later
-        self.sessions = SessionPool(name, upstream, environment)
+        self.sessions = ProxySessionPool(name, upstream, environment)
         self._upstream = upstream
         self._clock = environment.clock
         self._callbacks: dict[RequestID, OnOutcome] = {}

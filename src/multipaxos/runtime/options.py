@@ -16,7 +16,7 @@ from multipaxos.composition import strategy_names
 from multipaxos.configuration.config import Address, Config
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import NotStartedError
-from multipaxos.runtime.storage.base import SUFFIXES, detect_storage_kind
+from multipaxos.runtime.storage.base import STATE_FILE_SUFFIXES, detect_storage_kind
 
 REQUIRED_STRATEGIES = ("sync",)
 """
@@ -183,7 +183,7 @@ class ServerOptions:
     @property
     def state_path(self) -> Path:
         """The path of the server's state file."""
-        return self.directory / f"{self.uid}{SUFFIXES[self.storage]}"
+        return self.directory / f"{self.uid}{STATE_FILE_SUFFIXES[self.storage]}"
 
     def _listen_address(self, address: Address) -> Address:
         """Return the TCP *address*. If the ``listen`` option is set, it determines the host."""

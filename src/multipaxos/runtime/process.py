@@ -12,12 +12,12 @@ from typing import Any, Protocol
 from rich.text import Text
 
 from multipaxos.composition import describe_strategies
-from multipaxos.configuration.advice import with_options
+from multipaxos.configuration.advice import add_options_to_commands
 from multipaxos.configuration.cluster_key import fingerprints_of
 from multipaxos.configuration.config import ConfigError
 from multipaxos.loop.garbage_collection import GcScheduler
 from multipaxos.loop.lean_reactor import import_reactor
-from multipaxos.loop.timers import use_boot_time
+from multipaxos.loop.timers import use_monotonic_clock
 from multipaxos.loop.worker_thread import GIL_SWITCH_SECONDS, is_worker_running
 from multipaxos.machines.keyspace.flat_view import entry_count
 from multipaxos.runtime.build_server import build_server
@@ -114,7 +114,7 @@ class _Process:
 
     def start(self) -> Server:
         stop_on_unhandled_errors(self._halt_after_error)
-        use_boot_time(self.reactor)
+        use_monotonic_clock(self.reactor)
         sinks = [] if self.options.is_quiet else [self._console_sink()]
         server = self._server = build_server(
             self.options,
@@ -197,7 +197,7 @@ class _Process:
     def fail(self, reason: str, exit_code: int) -> int:
         self.exit_code = exit_code
         uid = self.options.uid
-        message = with_options(reason, {"--config": self.options.config.path})
+        message = add_options_to_commands(reason, {"--config": self.options.config.path})
         message = message.removeprefix(f"server {uid} ")
         sys.stderr.write(f"Server {uid} stops: {message}\n")
         self.service_manager.set_status(f"Stopped: {message}")

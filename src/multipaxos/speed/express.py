@@ -35,7 +35,7 @@ from multipaxos.chain.position import ChainPosition
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.request_queue import Request
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.execution.pipelined import for_quick_reads
+from multipaxos.machines.execution.pipelined import with_read_cost_limit
 from multipaxos.machines.requests import none_too_slow
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.speed.batching import Batching
@@ -397,7 +397,9 @@ class Express(
                 for key, read in reads.items()
                 if self.is_read_unaffected(read, changed_keys)
             }
-        _, results = for_quick_reads(machine, now).apply_all(self.snapshot.value, reads.values())
+        _, results = with_read_cost_limit(machine, now).apply_all(
+            self.snapshot.value, reads.values()
+        )
         return dict(zip(reads, results, strict=True)) if none_too_slow(results) else {}
 
     def _keys_in_flight(self) -> ChangedKeys:

@@ -9,7 +9,7 @@ from multipaxos.chain.effects import LocalRead, Timer
 from multipaxos.chain.links import Chosen, Link, RequestID, Update, busy_refusal
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.execution.pipelined import for_quick_reads
+from multipaxos.machines.execution.pipelined import with_read_cost_limit
 from multipaxos.machines.state_machine import StateMachine, apply_safely
 from multipaxos.machines.texts.sizes import fits_message
 
@@ -51,7 +51,9 @@ class LocalReads(BaseReplicatedValue):
             awaited_link = self.last_link_ahead_of(command)
             if awaited_link < self.instance and self.lease:
                 # for_quick_reads() makes the state machine abort a read that turns out to be slow.
-                self._read(update, origin, for_quick_reads(self.machine, self.time_to_read_at()))
+                self._read(
+                    update, origin, with_read_cost_limit(self.machine, self.time_to_read_at())
+                )
             else:
                 self.pending_reads[update.request_id, origin] = update, awaited_link
 
@@ -113,7 +115,9 @@ class LocalReads(BaseReplicatedValue):
             for key, (_, awaited_link) in self.pending_reads.items()
             if awaited_link < self.instance
         ]
-        machine = for_quick_reads(self.machine, self.time_to_read_at()) if due else self.machine
+        machine = (
+            with_read_cost_limit(self.machine, self.time_to_read_at()) if due else self.machine
+        )
         for request_id, origin in due:
             update, _ = self.pending_reads.pop((request_id, origin))
             self._read(update, origin, machine)

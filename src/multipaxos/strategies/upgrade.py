@@ -21,7 +21,7 @@ from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.version_gates import SinceVersion
 from multipaxos.machines.versions.conversions import (
-    VISIT_SECONDS,
+    SCAN_PER_KEY_SECONDS,
     base64_conversion_cost,
     predates_base64,
 )
@@ -99,7 +99,7 @@ class Upgrading(BaseReplicatedValue):
                 f"convert all binary values and {', and '.join(risks)}. Upgrade such members to "
                 "this release before the older ones: its version needs no such conversion"
             )
-        elif (seconds := VISIT_SECONDS * len(entries)) > self.settings.lease_seconds / 2:
+        elif (seconds := SCAN_PER_KEY_SECONDS * len(entries)) > self.settings.lease_seconds / 2:
             self.warn(
                 "when the last member is upgraded, the chain visits all keys. That stops all "
                 f"servers for about {seconds:.1f} s, and locks may be lost: choose a quiet time"

@@ -27,9 +27,9 @@ STATE_FRACTION = 1 / 4
 """The fraction of memory that the state may use. Saving and sending it need memory too."""
 RESTORED_FRACTION = 3 / 4
 """The fraction that a restored backup may use. Clients can then at least read and delete keys."""
-CLIENTS_FRACTION = 1 / 4
+CLIENTS_MEMORY_FRACTION = 1 / 4
 """The fraction that all clients' requests, transactions and unread replies may use together."""
-READ_FRACTION = 1 / 3
+READ_MEMORY_FRACTION = 1 / 3
 """The fraction of a server's memory that one read may use while it runs."""
 HIGH_WATER_FRACTION = 2 / 3
 """The high-water mark: while the process uses more than this fraction, the state does not grow."""

@@ -126,7 +126,7 @@ def has_ended(child: int) -> bool:
         return True  # The program has reaped it, as gunicorn's master does.
 
 
-def as_orphan(claim: Callable[[], T]) -> T | None:
+def run_daemonized(claim: Callable[[], T]) -> T | None:
     """
     Fork, and return the result of *claim* in the child. The parent gets None, and then exits.
 

@@ -40,7 +40,7 @@ def start_daemon(work: Callable[[], object]) -> None:
         raise
 
 
-def sleep_for_new_thread() -> Callable[[float], object]:
+def gevent_safe_sleep_function() -> Callable[[float], object]:
     """
     Return a ``sleep`` for a thread that starts now, which no later patch by gevent changes.
 

@@ -194,7 +194,7 @@ def has_ended(child: int) -> bool:
     return child not in _children
 
 
-def as_orphan(claim: Callable[[], T]) -> T | None:
+def run_daemonized(claim: Callable[[], T]) -> T | None:
     """
     Return the result of *claim*, which tries to become the only process that runs the server.
 

@@ -16,7 +16,7 @@ from multipaxos.trace.plain import plain
 VERSION = 3
 """The schema version, incremented for every change that affects readers."""
 
-DECIMALS = 6
+TIME_DECIMALS = 6
 """Times are written to the microsecond."""
 
 
@@ -226,7 +226,10 @@ class TraceObserver:
             lease_timer = event.details["lease"]
             assert isinstance(lease_timer, Timer)
             since, end = self._running_timers.get(lease_timer, (since, end))
-        return {"from": round(since, DECIMALS), "until": round(self._to_trace_time(end), DECIMALS)}
+        return {
+            "from": round(since, TIME_DECIMALS),
+            "until": round(self._to_trace_time(end), TIME_DECIMALS),
+        }
 
     # -- clients -----------------------------------------------------------------------------------
 

@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from multipaxos.text_file import TextFileError, error_with_path, read_lines
-from multipaxos.trace.events import DECIMALS, TraceEvent
-from multipaxos.trace.schema import EMPTY_TRACE_ERROR, TraceError, check_next
+from multipaxos.trace.events import TIME_DECIMALS, TraceEvent
+from multipaxos.trace.schema import EMPTY_TRACE_ERROR, TraceError, check_next_event
 
 
 class FileSink:
@@ -62,7 +62,11 @@ def format_line(event: TraceEvent) -> str:
 
 def plain_event(event: TraceEvent) -> dict[str, object]:
     """Return *event* as a JSON-compatible dict."""
-    reserved = {"time": round(event.seconds, DECIMALS), "server": event.server, "kind": event.kind}
+    reserved = {
+        "time": round(event.seconds, TIME_DECIMALS),
+        "server": event.server,
+        "kind": event.kind,
+    }
     assert reserved.keys().isdisjoint(event.fields), "a field may not hide time, server or kind"
     return {**reserved, **event.fields}
 
@@ -126,7 +130,7 @@ def numbered_events(lines: Iterable[str]) -> Iterator[tuple[int, TraceEvent | No
             return
         try:
             event = parse_line(line)
-            check_next(event, is_first=is_first)
+            check_next_event(event, is_first=is_first)
         except TraceError as error:
             raise TraceError(f"line {number}: {error}") from error
         is_first = False

@@ -4,7 +4,7 @@ from collections import deque
 from typing import Any
 
 from multipaxos.trace.events import Sink, TraceEvent
-from multipaxos.trace.plain import master_in
+from multipaxos.trace.plain import master_elected_by
 
 RENEWALS_REMEMBERED = 16
 """The number of recent lease renewals for which late votes are still filtered out."""
@@ -38,7 +38,7 @@ class IdleTrafficFilter:
                 return self._is_idle_message(fields["message"], fields["instance"])
             case "refused":
                 return bool(fields["message"]["type"] in ("Probe", "RenewLease", "LeaseRenewed"))
-            case "resolved" | "learned" if master := master_in(fields["link"]):
+            case "resolved" | "learned" if master := master_elected_by(fields["link"]):
                 # A link that elects a master was decided: this server saw the quorum, or was told.
                 previous_master = self._master
                 self._master = master
@@ -61,6 +61,6 @@ class IdleTrafficFilter:
         # Proposal number 1 is reserved for the master. Any other number means an election.
         if message["type"] not in ("Accept", "Accepted") or message["proposal_id"][:2] != "1.":
             return False
-        if master_in(message.get("value")) and instance not in self._renewals:
+        if master_elected_by(message.get("value")) and instance not in self._renewals:
             self._renewals.append(instance)
         return instance in self._renewals

@@ -70,7 +70,7 @@ def names_of_fields(kind: type) -> tuple[str, ...] | None:
     return tuple(field.name for field in fields(kind) if "derived" not in field.metadata)
 
 
-def master_in(link: object) -> str | None:
+def master_elected_by(link: object) -> str | None:
     """Return the master that the plain *link* elects, if any."""
     match link:
         case {"type": "NewMaster", "uid": str(uid)}:

@@ -245,7 +245,7 @@ def check_trace(events: Iterable[TraceEvent]) -> Iterator[TraceEvent]:
     line_number = 0
     for line_number, event in enumerate(events, start=1):
         try:
-            check_next(event, is_first=line_number == 1)
+            check_next_event(event, is_first=line_number == 1)
         except TraceError as error:
             raise TraceError(f"line {line_number}: {error}") from error
         yield event
@@ -253,7 +253,7 @@ def check_trace(events: Iterable[TraceEvent]) -> Iterator[TraceEvent]:
         raise TraceError(EMPTY_TRACE_ERROR)
 
 
-def check_next(event: TraceEvent, *, is_first: bool) -> None:
+def check_next_event(event: TraceEvent, *, is_first: bool) -> None:
     """Raise TraceError unless *event* may come next; the first must be a header of this version."""
     if event.kind == "trace":
         version = event.fields.get("version")

@@ -17,7 +17,7 @@ from multipaxos.valkey.settings import ValkeySettings
 
 _ALL_ADDRESSES = {"*", "::*", "0.0.0.0", "::"}  # noqa: S104 - nothing listens here
 _VERSIONS = {"tlsv1.2": ssl.TLSVersion.TLSv1_2, "tlsv1.3": ssl.TLSVersion.TLSv1_3}
-OBEYED_WITH_TLS = ("tls-protocols", "tls-ciphers")
+SUPPORTED_TLS_SETTINGS = ("tls-protocols", "tls-ciphers")
 
 
 def check_access(settings: ValkeySettings, listen: Address, *, uses_tls: bool) -> str | None:

@@ -25,7 +25,7 @@ from multipaxos.valkey.tasks import until_one_ends
 
 A = TypeVar("A")
 
-PROGRAMS = ("valkey-server", "redis-server")
+SERVER_EXECUTABLES = ("valkey-server", "redis-server")
 MAJOR_VERSION_MIN = 7
 HOW_TO_INSTALL = (
     "Install Valkey, or Redis 7.0 or newer, as with 'apt install valkey-server', 'dnf install "
@@ -72,9 +72,11 @@ class LaunchOptions:
 
 def find_program() -> ServerBinary:
     """Return the server on the PATH, or raise ConfigError."""
-    path = next(filter(None, map(shutil.which, PROGRAMS)), None)
+    path = next(filter(None, map(shutil.which, SERVER_EXECUTABLES)), None)
     if path is None:
-        raise ConfigError(f"neither {' nor '.join(PROGRAMS)} is on the PATH. {HOW_TO_INSTALL}")
+        raise ConfigError(
+            f"neither {' nor '.join(SERVER_EXECUTABLES)} is on the PATH. {HOW_TO_INSTALL}"
+        )
     try:
         output = subprocess.run([path, "--version"], capture_output=True, check=False).stdout  # noqa: S603
     except OSError as error:
@@ -106,7 +108,7 @@ async def with_valkey(
         return result
 
 
-async def with_quiet_valkey(
+async def with_temporary_valkey(
     launch: LaunchOptions, work: Callable[[Valkey], Coroutine[Any, Any, A]]
 ) -> A:
     """Run *work* with a temporary Valkey, whose output is shown only in a ValkeyError."""
@@ -119,7 +121,7 @@ async def with_quiet_valkey(
             await valkey.configure(
                 {"oom-score-adj-values": "1000 1000 1000", "oom-score-adj": "yes"}
             )
-        result: A = await until_one_ends(valkey.watch_feed(), work(valkey))
+        result: A = await until_one_ends(valkey.watch_for_replication_error(), work(valkey))
         return result
 
     try:
@@ -137,7 +139,7 @@ async def check_file(launch: LaunchOptions, file: RdbFile) -> None:
         await valkey.apply_up_to(0)
 
     try:
-        await with_quiet_valkey(launch, load)
+        await with_temporary_valkey(launch, load)
     except ValkeyError as error:
         raise ValkeyError(f"Valkey cannot load it: {error}") from error
 
@@ -145,7 +147,7 @@ async def check_file(launch: LaunchOptions, file: RdbFile) -> None:
 async def check_settings(launch: LaunchOptions) -> None:
     """Raise ConfigError unless Valkey starts with the user's settings."""
     try:
-        await with_quiet_valkey(launch, Valkey.is_protected)  # Any query shows that it runs.
+        await with_temporary_valkey(launch, Valkey.is_protected)  # Any query shows that it runs.
     except ValkeyError as error:
         raise ConfigError(f"Valkey does not start: {error}") from error
 

@@ -24,7 +24,7 @@ from multipaxos.trace import printable
 from multipaxos.valkey.control import Valkey
 from multipaxos.valkey.errors import HOW_TO_FREE_SPACE, ValkeyError
 from multipaxos.valkey.login import LOGIN_COMMANDS
-from multipaxos.valkey.primary import QUIET_SECONDS, OutputGate
+from multipaxos.valkey.primary import IDLE_AFTER_SECONDS, OutputGate
 from multipaxos.valkey.replication import connect_to
 from multipaxos.valkey.request_filter import RequestFilter
 from multipaxos.valkey.stored_format import LogHead, PrimaryEndpoint
@@ -97,7 +97,7 @@ class PipedConnection(asyncio.Protocol):
             self.counterpart.resume("unread")
 
 
-class ClientConnection(PipedConnection):
+class ValkeyClientConnection(PipedConnection):
     """A client's connection."""
 
     def __init__(self, port: "KeeperPort") -> None:
@@ -226,7 +226,7 @@ class ClientConnection(PipedConnection):
 class PrimaryConnection(PipedConnection):
     """A *client*'s connection to the primary's port."""
 
-    def __init__(self, client: ClientConnection) -> None:
+    def __init__(self, client: ValkeyClientConnection) -> None:
         super().__init__()
         self._client = client
 
@@ -265,7 +265,7 @@ class PingConnection(PipedConnection):
 class ValkeyConnection(PipedConnection):
     """A *client*'s connection to Valkey, whose output waits at the *gate*."""
 
-    def __init__(self, client: ClientConnection, gate: OutputGate) -> None:
+    def __init__(self, client: ValkeyClientConnection, gate: OutputGate) -> None:
         super().__init__()
         self._client = client
         self._gate = gate
@@ -327,7 +327,7 @@ class KeeperPort:
         gets each socket to another host, and must close it if the connection becomes half-open.
         """
         self.watch_socket = watch_socket
-        self.clients: set[ClientConnection] = set()
+        self.clients: set[ValkeyClientConnection] = set()
         self.clients_max: float = inf
         """More clients would leave the keeper no open files for its own work."""
         self.head: LogHead | None = None
@@ -422,7 +422,7 @@ class KeeperPort:
                     await asyncio.sleep(DIAL_SECONDS)
             await asyncio.sleep(REDIAL_SECONDS)
 
-    async def connect(self, client: ClientConnection) -> None:
+    async def connect(self, client: ValkeyClientConnection) -> None:
         """Connect *client* to the primary, or refuse it."""
         try:
             async with asyncio.timeout(self.timeout_seconds):
@@ -443,15 +443,15 @@ class KeeperPort:
         """Ping *primary*. It releases output in order, so the replies come before its answer."""
         answer = None
         while answer is None or BUSY.fullmatch(answer):
-            await asyncio.sleep(QUIET_SECONDS)
+            await asyncio.sleep(IDLE_AFTER_SECONDS)
             ping = PingConnection()
             if await self._try_to_dial(self._dial_keeper(ping, primary)) is None:
                 return  # The primary is unreachable, so no replies can arrive either.
             with closing(ping.transport):
                 answer = await ping.answer
-        await asyncio.sleep(QUIET_SECONDS)
+        await asyncio.sleep(IDLE_AFTER_SECONDS)
 
-    async def _try_to_connect(self, client: ClientConnection) -> bool:
+    async def _try_to_connect(self, client: ValkeyClientConnection) -> bool:
         """Return True once *client* is connected or refused, and False to try again."""
         gate = self.gate
         term = _serving_term(self.head)
@@ -484,7 +484,7 @@ class KeeperPort:
         return connection
 
     async def _dial(
-        self, client: ClientConnection, primary: PrimaryEndpoint, gate: OutputGate | None
+        self, client: ValkeyClientConnection, primary: PrimaryEndpoint, gate: OutputGate | None
     ) -> PipedConnection:
         if gate is None:
             return await self._dial_keeper(PrimaryConnection(client), primary)

@@ -176,7 +176,7 @@ class Valkey:
         """Send it the next bytes of the replication stream."""
         await self._feed.send(stream)
 
-    async def watch_feed(self) -> NoReturn:
+    async def watch_for_replication_error(self) -> NoReturn:
         """Raise ValkeyError if it refuses what it is fed."""
         await self._feed.watch()
 

@@ -112,7 +112,7 @@ class DeletionRecovery:
             message = f"{reason}, so it has saved a copy in {path}"
             self._log.warning_event("saved", message, path=str(path), offset=metadata.offset)
 
-    def forget_files(self, head: LogHead) -> None:
+    def forget_saved_rdb_files(self, head: LogHead) -> None:
         """Stop tracking the saved files, once Valkey has loaded the cluster's data up to *head*."""
         for path, metadata in saved_files.list_saved(self._stored_log.name):
             with suppress(OSError):
@@ -197,7 +197,7 @@ def advice_from_notice(notice: bytes) -> str:
     return advice.decode(errors="replace")
 
 
-def is_other_file(name: str, notice: bytes) -> bool:
+def has_other_offset_than_notice(name: str, notice: bytes) -> bool:
     """Return whether *name* is a saved file with a different offset from the one in *notice*."""
     match = SAVED_NAME.fullmatch(name)
     padded_offset, _, _ = _parse_notice(notice)

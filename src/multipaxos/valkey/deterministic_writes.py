@@ -162,13 +162,13 @@ def allows_script(rules: Sequence[str], name: bytes) -> bool:
     return name != SORT or "~*" in rules
 
 
-def has_ties(arguments: Sequence[bytes]) -> bool:
+def sort_may_store_ties(arguments: Sequence[bytes]) -> bool:
     """Return whether the SORT with these *arguments* may store ties in an arbitrary order."""
     options = dict(_options_of_sort(arguments))
     return {b"STORE", b"ALPHA"} <= options.keys() and b"*" in options.get(b"BY", b"")
 
 
-def stores_fields(arguments: Sequence[bytes]) -> bool:
+def sort_stores_hash_fields(arguments: Sequence[bytes]) -> bool:
     """Return whether the SORT with these *arguments* stores what depends on fields of hashes."""
     options = [*_options_of_sort(arguments)]
     reads_fields = any(name in (b"BY", b"GET") and b"->" in value for name, value in options)

@@ -14,7 +14,7 @@ from tempfile import TemporaryFile
 from typing import IO
 
 from multipaxos.valkey.child_process import LaunchOptions, check_file
-from multipaxos.valkey.deletion_recovery import advice_from_notice, is_other_file
+from multipaxos.valkey.deletion_recovery import advice_from_notice, has_other_offset_than_notice
 from multipaxos.valkey.errors import KeeperError, ValkeyError
 from multipaxos.valkey.replay import Replay
 from multipaxos.valkey.replication import RdbFile
@@ -48,7 +48,7 @@ async def import_file(stored_log: StoredLog, path: Path, launch: LaunchOptions) 
         # After an accidental deletion, the keepers save their data to files, and name the newest
         # file in this notice.
         (notice,) = await stored_log.get(stored_log.keys.deletion_notice)
-        if notice and is_other_file(path.name, notice):
+        if notice and has_other_offset_than_notice(path.name, notice):
             raise KeeperError(
                 "it is not the newest saved file, and may lack writes. If that one is lost, rename "
                 f"this one. Otherwise, {advice_from_notice(notice)}"

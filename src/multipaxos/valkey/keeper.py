@@ -144,9 +144,13 @@ class Keeper:
         self.standby = standby = Standby(self.stored_log, valkey, self._monitor)
         self._term = None
         try:
-            following = standby.follow(self.port.advertised, on_ready=self.recovery.forget_files)
+            following = standby.follow(
+                self.port.advertised, on_ready=self.recovery.forget_saved_rdb_files
+            )
             # watch_feed() raises if Valkey rejects the replication stream.
-            self._term = term = await until_one_ends(following, valkey.watch_feed())
+            self._term = term = await until_one_ends(
+                following, valkey.watch_for_replication_error()
+            )
             try:
                 await self._serve_as_primary(term, valkey)
             finally:

@@ -51,7 +51,7 @@ BATCH_CLIENTS_MIN = 8
 """With at least this many busy clients, an append waits for their outputs, to batch them."""
 BATCH_WAIT_SECONDS = 0.005
 """The longest time that an append waits for its batch to fill."""
-QUIET_SECONDS = 0.05
+IDLE_AFTER_SECONDS = 0.05
 """Valkey counts as idle if it has no output after this time, and answers the keeper within it."""
 
 HeldOutputs: TypeAlias = list[tuple[Callable[[bytes], None], bytes]]
@@ -108,15 +108,15 @@ class OutputGate:
         clock = asyncio.get_running_loop().time
         is_busy = True
         while is_busy:
-            await asyncio.sleep(QUIET_SECONDS)
+            await asyncio.sleep(IDLE_AFTER_SECONDS)
             # A lack of output may mean a slow command, which would delay our own calls too.
             had_output = self._has_output
             asked_at = clock()
             for _ in range(2):
                 await self.valkey.offset()
-            is_busy = had_output or clock() > asked_at + QUIET_SECONDS
+            is_busy = had_output or clock() > asked_at + IDLE_AFTER_SECONDS
         while self._has_output:
-            await asyncio.sleep(QUIET_SECONDS)
+            await asyncio.sleep(IDLE_AFTER_SECONDS)
 
     async def _commit(self) -> NoReturn:
         expected = 0

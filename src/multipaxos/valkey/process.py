@@ -36,9 +36,9 @@ from multipaxos.runtime.peers.listening import BACKLOG, describe_listen_error, l
 from multipaxos.runtime.peers.resolver import look_up_listen_address
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.trace import printable
-from multipaxos.valkey.access import OBEYED_WITH_TLS, restrict_tls
+from multipaxos.valkey.access import SUPPORTED_TLS_SETTINGS, restrict_tls
 from multipaxos.valkey.child_process import LaunchOptions, with_valkey
-from multipaxos.valkey.client_port import ClientConnection, KeeperPort
+from multipaxos.valkey.client_port import KeeperPort, ValkeyClientConnection
 from multipaxos.valkey.keeper import Keeper
 from multipaxos.valkey.metrics_and_health import KeeperMetrics
 from multipaxos.valkey.stored_format import PrimaryEndpoint
@@ -161,7 +161,7 @@ class KeeperProcess:
         if launch is None:
             return
         for name, reason in launch.settings.ignored.items():
-            if not (self._tls and name in OBEYED_WITH_TLS):
+            if not (self._tls and name in SUPPORTED_TLS_SETTINGS):
                 message = f"ignores the setting {name}, because {reason}"
                 log.info_event("overridden", message, setting=name)
         if launch.program.known_bug:
@@ -176,7 +176,11 @@ class KeeperProcess:
         try:
             _, (host, port) = look_up_listen_address(options.listen)
             return await asyncio.get_running_loop().create_server(
-                lambda: ClientConnection(self._port), host, port, backlog=BACKLOG, ssl=self._tls
+                lambda: ValkeyClientConnection(self._port),
+                host,
+                port,
+                backlog=BACKLOG,
+                ssl=self._tls,
             )
         except OSError as error:
             message = f"cannot listen on TCP {options.listen}: {describe_listen_error(error)}"

@@ -29,9 +29,9 @@ CHECK_SECONDS = 0.05
 SPACE_POLL_SECONDS = 0.5
 """How often the cluster is asked how full it is."""
 POLICY = "maxmemory-policy"
-NO_EVICTION = {POLICY: "noeviction", "maxmemory-clients": "0"}
+NO_EVICTION_SETTINGS = {POLICY: "noeviction", "maxmemory-clients": "0"}
 """These settings depend on ``maxmemory``, so clients cannot change them while we override it."""
-NO_GROWTH = {**NO_EVICTION, "maxmemory": "1"}
+NO_GROWTH = {**NO_EVICTION_SETTINGS, "maxmemory": "1"}
 """With these settings, Valkey refuses just the commands that may need more memory."""
 NO_WRITES = {"min-replicas-to-write": "1000000"}
 ALL_WRITES = {"min-replicas-to-write": "0"}

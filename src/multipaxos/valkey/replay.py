@@ -19,7 +19,7 @@ import hiredis
 from typing_extensions import override
 
 from multipaxos.client.wire import encode_resp
-from multipaxos.valkey.child_process import LaunchOptions, check_file, with_quiet_valkey
+from multipaxos.valkey.child_process import LaunchOptions, check_file, with_temporary_valkey
 from multipaxos.valkey.control import Valkey
 from multipaxos.valkey.errors import KeeperError, MissingKeyError, ValkeyError
 from multipaxos.valkey.replication import RdbFile
@@ -76,7 +76,7 @@ class Replay(ExitStack):
         rdb_file = None
         try:
             while rdb_file is None:
-                rdb_file = await with_quiet_valkey(self._launch, partial(self._replay, file))
+                rdb_file = await with_temporary_valkey(self._launch, partial(self._replay, file))
             await check_file(self._launch, rdb_file)
         except ValkeyError as error:
             advice = "Try the primary's version and settings, a newer version, or an older backup"

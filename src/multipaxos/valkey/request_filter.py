@@ -21,7 +21,7 @@ from typing import NoReturn
 from multipaxos.valkey import deterministic_writes
 from multipaxos.valkey.control import UNRESPONSIVE_SECONDS_MAX
 from multipaxos.valkey.login import LOGIN_COMMANDS, LoginTracker
-from multipaxos.valkey.quota_guard import NO_EVICTION
+from multipaxos.valkey.quota_guard import NO_EVICTION_SETTINGS
 from multipaxos.valkey.settings import FIXED_REASONS, FIXED_VALUES, KEEPER_USER, SOCKET_NAME
 
 LOOKAHEAD_BYTES = 64 * 1024
@@ -209,8 +209,8 @@ class RequestFilter:
         is_complete_sort = name == deterministic_writes.SORT and len(arguments) == count
         is_unsafe = (
             not is_complete_sort
-            or deterministic_writes.has_ties(arguments)
-            or deterministic_writes.stores_fields(arguments)
+            or deterministic_writes.sort_may_store_ties(arguments)
+            or deterministic_writes.sort_stores_hash_fields(arguments)
         )
         return is_unsafe and bool(self._may_use_script(name))
 
@@ -228,7 +228,7 @@ class RequestFilter:
             self.login.on_request(arguments)
         if command[0] == deterministic_writes.SORT:
             is_unsafe = (
-                deterministic_writes.has_ties(arguments)
+                deterministic_writes.sort_may_store_ties(arguments)
                 and self._may_use_script(deterministic_writes.SORT) is False
             )
             reason = deterministic_writes.SORT_REFUSAL if is_unsafe else ""
@@ -249,7 +249,7 @@ def _why_config_set_refused(arguments: Sequence[str], *, is_full: bool) -> str:
             return f"{name} is fixed, because {FIXED_REASONS[name]}"
         if name == "client-output-buffer-limit" and re.search("replica|slave", value):
             return f"the limit for replicas is fixed, because {_REPLICATION_REASON}"
-        if is_full and name in NO_EVICTION:
+        if is_full and name in NO_EVICTION_SETTINGS:
             return (
                 f"{name} is fixed while the cluster is full; first delete keys, or raise its quota"
             )

@@ -13,7 +13,7 @@ blocked network paths. A proposal id such as "2.A" is a number and its proposer.
 import pytest
 
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.messages import SHARED_MESSAGES, snake_name
+from multipaxos.chain.messages import CORE_MESSAGES, snake_name
 from multipaxos.composition import MESSAGES as ALL_MESSAGE_CLASSES
 from multipaxos.instruments.lab.explain import explain
 from multipaxos.instruments.lab.explain.dispatch import EXPLAINERS
@@ -145,7 +145,7 @@ def test_every_message_has_a_sentence_and_a_reason(kind: str, name: str) -> None
 
 def test_these_tests_cover_every_message() -> None:
     """Messages that belong to a single server mixin need no explanation of their own."""
-    assert {message.__name__ for message in SHARED_MESSAGES} <= MESSAGES.keys()
+    assert {message.__name__ for message in CORE_MESSAGES} <= MESSAGES.keys()
 
 
 def test_every_message_explainer_is_named_after_an_existing_message() -> None:

@@ -44,7 +44,7 @@ UNSAVED_STATE_BUGS = re.compile("bug (saved-after-sent|forgetful-acceptor)")
 """With these injected bugs, a server's saved state is meant to contradict its messages."""
 
 
-def false_captions(answer: Mapping[str, Any]) -> Iterator[str]:
+def captions_contradicting_scene(answer: Mapping[str, Any]) -> Iterator[str]:
     """Yield each caption in *answer* that its scene contradicts."""
     if UNSAVED_STATE_BUGS.search(answer["script"]):
         return

@@ -14,7 +14,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.lab.story.caption_checks import false_captions
+from tests.lab.story.caption_checks import captions_contradicting_scene
 
 from multipaxos.instruments.lab.script_runner import run_script
 from multipaxos.instruments.lab.story import chapter_parser
@@ -139,7 +139,7 @@ def test_any_move_that_is_offered_can_be_made(chapter: int) -> None:
             _, move = rng.choice(rng.choice(list(answer["offers"].values())))
             moves.append(move + rng.choice(["", ", run"]))
             answer = apply_reader_moves(frame["name"], moves)
-            assert list(false_captions(answer)) == [], (frame["name"], moves)
+            assert list(captions_contradicting_scene(answer)) == [], (frame["name"], moves)
 
         injected_bug = run_script(answer["script"]).stage.setup.bug
         reports_violation = re.search("(sold|filled) twice|two tickets", answer["words"])

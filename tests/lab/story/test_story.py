@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
-from tests.lab.story.caption_checks import false_captions
+from tests.lab.story.caption_checks import captions_contradicting_scene
 
 from multipaxos.instruments.example import example_folder
 from multipaxos.instruments.lab.run_json import script_run_to_json
@@ -266,7 +266,7 @@ def test_a_challenge_is_won_by_its_solution_and_not_by_waiting(
         assert solved["is_won"], name
         assert all("words" in step for step in steps), name
         assert sum("bite" in step for step in steps) == (challenge["dare"] != "duel"), name
-        assert list(false_captions(solved)) == []
+        assert list(captions_contradicting_scene(solved)) == []
         # The move "run" lets the cluster continue undisturbed.
         assert not apply_reader_moves(name, ["run", "run"])["is_won"], name
 

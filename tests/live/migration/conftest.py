@@ -11,7 +11,7 @@ import pytest
 from redis import Redis
 from tests.live.migration.servers import endpoint_of, running_redis, wait_for
 
-from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.instruments.cli.server_harness import free_ports
 from multipaxos.testing import temporary_store
 
 

@@ -16,7 +16,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from multipaxos.cli import main
-from multipaxos.instruments.cli.processes import free_ports, wait_until
+from multipaxos.instruments.cli.server_harness import free_ports, wait_until
 from multipaxos.migration import chunks
 from multipaxos.migration.passes import Migration
 

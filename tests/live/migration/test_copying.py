@@ -30,7 +30,7 @@ from tests.live.migration.servers import (
 from typing_extensions import override
 
 from multipaxos.cli import main
-from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.instruments.cli.server_harness import free_ports
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT, VALUE_LIMIT_DEFAULT
 from multipaxos.migration import chunks, passes, reading, streams, writing
 from multipaxos.migration.comparison import compare

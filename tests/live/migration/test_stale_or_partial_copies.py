@@ -26,7 +26,7 @@ from tests.live.migration.servers import (
     wait_for,
 )
 
-from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.instruments.cli.server_harness import free_ports
 from multipaxos.migration.store_client import Command, StoreClient
 
 pytestmark = PYTEST_MARKS

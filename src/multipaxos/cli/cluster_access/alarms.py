@@ -73,7 +73,7 @@ def quorum_health(responses: StatusResponses) -> QuorumHealth | None:
     unreachable = [
         uid for uid in voters if uid not in statuses and not peers_in_contact_with(uid, responses)
     ]
-    unknown = [uid for uid in unreachable if is_refusal(responses[uid])]
+    unknown = [uid for uid in unreachable if is_error_from_running_server(responses[uid])]
     missing = {*unreachable} - {*unknown}
     missing |= {uid for uid in voters if uid in statuses and not has_vote(statuses[uid])}
     if len(voters) - len(missing) >= quorum_size:
@@ -100,7 +100,7 @@ def peers_in_contact_with(uid: str, responses: StatusResponses) -> list[str]:
     return [peer for peer, status in statuses.items() if uid in status.get("hears", ())]
 
 
-def is_refusal(answer: object) -> bool:
+def is_error_from_running_server(answer: object) -> bool:
     """Return whether *answer* is an error from a running server, such as a wrong password."""
     if isinstance(answer, NotReachableError):
         return answer.is_about_tls
@@ -127,7 +127,7 @@ def cluster_alarms(responses: StatusResponses) -> dict[str, str]:
 def has_quorum(responses: StatusResponses) -> bool | None:
     """Return whether enough voters take part, given all servers' statuses; None if unknown."""
     quorum = quorum_health(responses)
-    if quorum is None and any(map(is_refusal, responses.values())):
+    if quorum is None and any(map(is_error_from_running_server, responses.values())):
         return None
     if quorum is None or quorum.failures_tolerated < 0:
         return False
@@ -216,7 +216,7 @@ def _differing_users(responses: StatusResponses) -> str:
     return f"the servers' users files differ: {'; '.join(groups)}. {advice}"
 
 
-def why_users_ignored(status: Mapping[str, Any]) -> str:
+def outdated_users_file_warning(status: Mapping[str, Any]) -> str:
     """Return a warning if the server with this *status* has an outdated users file, else ""."""
     file_digest = status.get("users_file")
     cluster_digest = status.get("users")
@@ -232,7 +232,11 @@ def why_users_ignored(status: Mapping[str, Any]) -> str:
 def why_not_bootstrapped(responses: StatusResponses) -> str:
     """Return a warning if absent servers keep a new cluster from forming, else ""."""
     statuses = successful_statuses(responses)
-    absent = [uid for uid in responses if uid not in statuses and not is_refusal(responses[uid])]
+    absent = [
+        uid
+        for uid in responses
+        if uid not in statuses and not is_error_from_running_server(responses[uid])
+    ]
     if not (statuses and absent) or any(status.get("chain") for status in statuses.values()):
         return ""
     removals = " ".join(f"--remove {printable(uid)}" for uid in absent)
@@ -252,7 +256,7 @@ def why_not_bootstrapped(responses: StatusResponses) -> str:
 
 def _ignored_users_warnings(responses: StatusResponses) -> Iterator[str]:
     for uid, status in successful_statuses(responses).items():
-        if message := why_users_ignored(status):
+        if message := outdated_users_file_warning(status):
             yield f"{printable(uid)} {message}."
 
 

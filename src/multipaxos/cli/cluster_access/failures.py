@@ -12,7 +12,7 @@ from multipaxos.cli.framework.entry_point import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
     EXIT_USAGE,
-    CommandFailedError,
+    CliFailureError,
     as_sentence,
     config_errors_as_bad_input,
     error_as_json,
@@ -27,14 +27,14 @@ from multipaxos.client import (
     UnknownOutcomeError,
 )
 from multipaxos.client.protocol.error_messages import strip_quoted_arguments
-from multipaxos.configuration.advice import with_options
+from multipaxos.configuration.advice import add_options_to_commands
 from multipaxos.trace import printable
 
 NOTHING_CHANGED = ", and nothing was changed"
 """Part of the message about a read that got no answer."""
 
 
-class NoResultError(CommandFailedError):
+class NoResultError(CliFailureError):
     """A request failed. *kind* is the error's category in JSON output."""
 
     def __init__(self, kind: str, message: str, exit_code: int = EXIT_FAILED) -> None:
@@ -52,7 +52,7 @@ def report_errors(*, as_json: bool) -> Iterator[None]:
         error.message = add_cluster_options(error.message)  # type: ignore[misc]
         if not as_json:
             raise
-        raise CommandFailedError(error_as_json(error), error.exit_code) from error
+        raise CliFailureError(error_as_json(error), error.exit_code) from error
 
 
 def add_cluster_options(advice: str) -> str:
@@ -65,7 +65,9 @@ def add_cluster_options(advice: str) -> str:
     # --config.
     config_path = None if uses_join_variables() else parameters.get("config_path")
     options = {"config": config_path, "via": via, **login_option_values()}
-    return with_options(advice, {option_flag(name): value for name, value in options.items()})
+    return add_options_to_commands(
+        advice, {option_flag(name): value for name, value in options.items()}
+    )
 
 
 @contextmanager

@@ -7,7 +7,7 @@ import click
 
 from multipaxos.chain.links import Chosen
 from multipaxos.cli.cluster_access.targets import Targets
-from multipaxos.cli.framework.entry_point import EXIT_NOT_DONE, CommandFailedError, OutputLostError
+from multipaxos.cli.framework.entry_point import EXIT_NOT_DONE, CliFailureError, OutputLostError
 
 
 def print_result(targets: Targets, line: str | bytes, *, done: str, **fields: Any) -> None:
@@ -39,4 +39,4 @@ def exit_as_not_done(targets: Targets, why: str) -> NoReturn:
     """Exit with code 3 and the message *why*, unless the result was printed as JSON."""
     if targets.as_json:
         raise click.exceptions.Exit(EXIT_NOT_DONE)
-    raise CommandFailedError(f"not done: {why}", EXIT_NOT_DONE)
+    raise CliFailureError(f"not done: {why}", EXIT_NOT_DONE)

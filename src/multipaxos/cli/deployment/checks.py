@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 
 from multipaxos.cli.cluster_access.alarms import (
     format_names,
+    outdated_users_file_warning,
     peers_in_contact_with,
-    why_users_ignored,
 )
 from multipaxos.cli.cluster_access.statuses import (
     StatusResponses,
@@ -20,7 +20,7 @@ from multipaxos.cli.cluster_access.statuses import (
     voters_and_quorums,
 )
 from multipaxos.cli.deployment.folder import Deployment
-from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.client import ClientError
 from multipaxos.configuration.advice import shell_quote
 from multipaxos.configuration.cluster_key import fingerprints_of, read_keys
@@ -59,7 +59,7 @@ def refuse_unknown_keys(deployment: Deployment, responses: StatusResponses) -> N
     serving = [status for status in statuses if status["phase"] == "serving"]
     used = {name for status in serving for name in status.get("cluster_keys", ())}
     if used and used.isdisjoint(fingerprints_of(read_keys(path))):
-        raise CommandFailedError(
+        raise CliFailureError(
             f"{path} has none of the keys that the servers use, so this may be an old copy of the "
             "set-up. Change a key with 'multipaxos keygen --next'; --force installs it anyway."
         )
@@ -80,7 +80,7 @@ def check_release(wheel: str, responses: StatusResponses) -> bool:
     built_in = [status for status in statuses if status["state"] in MACHINES]
     chain_version = max((status["rules"]["machine_version"] for status in built_in), default=0)
     if wheel_version < chain_version:
-        raise CommandFailedError(
+        raise CliFailureError(
             f"Nothing was changed: {wheel} cannot read the cluster's state. "
             f"It has version {wheel_version} of the state machine, "
             f"and the chain has switched to version {chain_version} for good. Give "
@@ -100,7 +100,7 @@ def refuse_unlisted_members(deployment: Deployment, responses: StatusResponses) 
     for uid in _member_uids(responses):
         if uid not in deployment.config.servers:
             setup = f"multipaxos setup {shell_quote(deployment.folder)} {uid}=HOST"
-            raise CommandFailedError(
+            raise CliFailureError(
                 f"The set-up lacks the member {uid}. Use its newest copy, or run '{setup}'."
             )
 
@@ -153,7 +153,7 @@ def why_unhealthy(uid: str, responses: StatusResponses) -> str | None:
         problems.append(f"does not serve ({status['phase']})")
     if problems:
         return printable(problems[0])
-    return why_users_ignored(status) or None
+    return outdated_users_file_warning(status) or None
 
 
 def wait_until_healthy(

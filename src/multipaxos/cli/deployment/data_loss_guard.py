@@ -12,7 +12,7 @@ from multipaxos.cli.cluster_access.alarms import format_names
 from multipaxos.cli.cluster_access.statuses import StatusResponses, successful_statuses
 from multipaxos.cli.deployment.folder import Deployment
 from multipaxos.cli.deployment.hosts import EXIT_LOST_DATA, EXIT_NEVER_HAD_DATA, Hosts
-from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.cli.framework.entry_point import CliFailureError
 
 RESTORE_ADVICE = "Restore a backup, and repeat this. To begin again without data, use --force."
 
@@ -42,7 +42,7 @@ def why_not_to_start(hosts: Hosts, responses: StatusResponses) -> str:
 def refuse_empty_cluster(deployment: Deployment, responses: StatusResponses) -> None:
     """Refuse to continue with servers that have already formed an empty cluster."""
     if empty_servers := _servers_of_empty_cluster(deployment, responses):
-        raise CommandFailedError(
+        raise CliFailureError(
             f"This set-up has had the cluster {deployment.origin}, but a new one has begun without "
             f"data on {format_names(empty_servers)}. {RESTORE_ADVICE}"
         )

@@ -17,7 +17,7 @@ from multipaxos.cli.cluster_access.targets import TIMEOUT_SECONDS, Targets
 from multipaxos.cli.deployment import file_contents
 from multipaxos.cli.deployment.folder import Deployment, read_file
 from multipaxos.cli.deployment.revisions import descends_from
-from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError, as_sentence
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError, as_sentence
 from multipaxos.configuration.users import changes_between, parse_users, read_users
 
 # The exit codes of install.sh, and of ssh itself.
@@ -84,21 +84,21 @@ def apply_to_pods(deployment: Deployment, *, force: bool) -> None:
     get = ["kubectl", "get", "secret", "multipaxos", "--namespace", namespace]
     process = _run([*get, "--ignore-not-found", "--output", "json"], stdout=subprocess.PIPE)
     if process.returncode:
-        raise CommandFailedError("kubectl could not read the pods' files; its message is above.")
+        raise CliFailureError("kubectl could not read the pods' files; its message is above.")
     secret = json.loads(process.stdout.strip() or "{}").get("data", {})
     installed = {name: b64decode(text) for name, text in secret.items()}
     # The folder's revision history must include the revision that the pods have.
     revisions = read_file(deployment.folder / file_contents.REVISIONS)
     if not (force or descends_from(revisions, installed.get(file_contents.REVISIONS, b""))):
         message = OLD_FOLDER_MESSAGE.format(folder=deployment.folder, who="the pods")
-        raise CommandFailedError(NOTHING_CHANGED_PREFIX + message)
+        raise CliFailureError(NOTHING_CHANGED_PREFIX + message)
     path = deployment.config.users_file
     if path and path.parent == deployment.folder:
         before = parse_users(installed.get(path.name, b"[users]").decode(errors="replace"))
         for change in changes_between(before, read_users(path)):
             click.echo(as_sentence(f"the user {change}"))
     if _run(["kubectl", "apply", "--kustomize", str(deployment.folder)]).returncode:
-        raise CommandFailedError("kubectl could not apply the set-up; its message is above.")
+        raise CliFailureError("kubectl could not apply the set-up; its message is above.")
 
 
 def _run(

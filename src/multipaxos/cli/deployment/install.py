@@ -32,7 +32,7 @@ from multipaxos.cli.deployment.hosts import (
     apply_to_pods,
 )
 from multipaxos.cli.framework.atomic_files import lock_folder
-from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.framework.parameters import (
     FilePath,
     option,
@@ -110,7 +110,7 @@ def install(
         installation.refuse_old_folder([*members, *servers, *proxies])
     installation.update_all(servers, proxies, responses, are_named=bool(uids))
     if failed := [name for name in (*servers, *proxies) if installation.exit_codes[name]]:
-        raise CommandFailedError(
+        raise CliFailureError(
             f"Not up to date: {format_names(failed)}. Fix the cause above, and repeat this."
         )
 
@@ -134,7 +134,7 @@ class Installation:
             message = OLD_FOLDER_MESSAGE.format(
                 folder=self.hosts.deployment.folder, who=format_names(newer)
             )
-            raise CommandFailedError(NOTHING_CHANGED_PREFIX + message)
+            raise CliFailureError(NOTHING_CHANGED_PREFIX + message)
         self.exit_codes = {name: code for name, code in codes.items() if code == EXIT_SSH_FAILED}
 
     def update_all(
@@ -159,7 +159,7 @@ class Installation:
             why = data_loss_guard.why_not_to_start(self.hosts, before)
         if why:
             if proxies or not are_named:
-                raise CommandFailedError(NOTHING_CHANGED_PREFIX + why)
+                raise CliFailureError(NOTHING_CHANGED_PREFIX + why)
             for uid in servers:  # A restore needs the program on their hosts.
                 self._update(uid, "--no-start")
             click.echo(f"No server was started: {why}", err=True)
@@ -241,7 +241,7 @@ class Installation:
         if self.exit_codes[name] == EXIT_OLD_FOLDER:
             # Another copy of the folder was installed since the check. Continuing would leave the
             # hosts with different files.
-            raise CommandFailedError(
+            raise CliFailureError(
                 OLD_FOLDER_MESSAGE.format(folder=self.hosts.deployment.folder, who=name)
             )
 

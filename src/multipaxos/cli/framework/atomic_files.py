@@ -11,7 +11,7 @@ import click
 
 from multipaxos.cli.framework.entry_point import (
     BadInputError,
-    CommandFailedError,
+    CliFailureError,
     report_write_errors,
 )
 from multipaxos.system.files import atomic_file
@@ -20,7 +20,7 @@ from multipaxos.system.native import native  # The POSIX or the Windows implemen
 
 @contextmanager
 def write_atomically(
-    path: Path, *, may_replace: bool, failure: type[click.ClickException] = CommandFailedError
+    path: Path, *, may_replace: bool, failure: type[click.ClickException] = CliFailureError
 ) -> Iterator[BinaryIO]:
     """
     Yield a temporary file that is renamed to *path* at the end, unless there is an exception.

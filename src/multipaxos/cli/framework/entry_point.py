@@ -39,7 +39,7 @@ WANTS_JSON = "multipaxos.wants_json"
 """A key in a context's ``meta``: whether the command has the option --json, and was given it."""
 
 
-class CommandFailedError(click.ClickException):
+class CliFailureError(click.ClickException):
     """The command failed: an error message, and exit code 1 by default."""
 
     def __init__(self, message: str, exit_code: int = EXIT_FAILED) -> None:
@@ -99,7 +99,7 @@ def config_errors_as_bad_input() -> Iterator[None]:
 
 @contextmanager
 def report_write_errors(
-    path: Path, failure: type[click.ClickException] = CommandFailedError
+    path: Path, failure: type[click.ClickException] = CliFailureError
 ) -> Iterator[None]:
     """Turn an OSError into a *failure* that says why *path* cannot be written."""
     try:
@@ -209,7 +209,7 @@ class LazyCommandGroup(click.Group):
         except (click.UsageError, BadInputError) as error:
             if not ctx.meta.get(WANTS_JSON):
                 raise
-            raise CommandFailedError(error_as_json(error), error.exit_code) from error
+            raise CliFailureError(error_as_json(error), error.exit_code) from error
 
     def _summary(self, name: str) -> str:
         if name in UNSUPPORTED_COMMANDS:

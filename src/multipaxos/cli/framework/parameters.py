@@ -95,7 +95,7 @@ def host_and_port(text: str, name: str) -> Address:
 
 
 @ParsedType
-def own_address(text: str, name: str) -> str:
+def listen_ip_address(text: str, name: str) -> str:
     """Parse an IP address to listen on."""
     with suppress(ValueError):
         return str(ip_address(text))

@@ -13,7 +13,7 @@ from traceback import walk_tb
 import click
 
 from multipaxos.chain.strategy import StrategyError
-from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.framework.parameters import F, allow_import_from_cwd, quote_truncated
 from multipaxos.composition import (
     INDISPENSABLE,
@@ -116,4 +116,4 @@ def reporting_strategy_errors() -> Iterator[None]:
             and not frame.f_globals["__name__"].startswith("multipaxos.")
         ]
         location = locations[-1] if locations else ""
-        raise CommandFailedError(f"A strategy broke a rule{location}: {error}.") from error
+        raise CliFailureError(f"A strategy broke a rule{location}: {error}.") from error

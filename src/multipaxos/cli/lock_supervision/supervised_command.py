@@ -16,7 +16,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Self
 
-from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.cli.lock_supervision import watchdog
 from multipaxos.recipes import Lock
 from multipaxos.recipes.locking.once_per_period import JobNotStartedError
@@ -189,9 +189,7 @@ class SupervisedCommand:
             while self._descendants.send_signals(signal.SIGKILL):
                 with suppress(ChildProcessError):
                     os.wait()
-            raise CommandFailedError(
-                "The command was killed, because its watchdog process has died."
-            )
+            raise CliFailureError("The command was killed, because its watchdog process has died.")
         if "errno" in result:
             error = OSError(result["errno"], os.strerror(result["errno"]))
             why = f"cannot be executed: {error.strerror}"

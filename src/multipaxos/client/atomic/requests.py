@@ -23,7 +23,7 @@ from multipaxos.machines.pipelines import (
     expect,
     expect_value,
     mark_stepwise,
-    pack_conditional,
+    pack_conditional_transaction,
 )
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE
@@ -82,7 +82,9 @@ async def _execute_reads(send: Send, reads: list[Command]) -> Any:
             return results
     # A batch is limited in length, and leaves out what is invalid or follows a long reply. A
     # transaction costs a write, but is answered in full or refused with the reason.
-    results = await send(pack_conditional((), reads))  # A transaction without preconditions.
+    results = await send(
+        pack_conditional_transaction((), reads)
+    )  # A transaction without preconditions.
     if results == RESULT_TOO_LARGE or RESULT_TOO_LARGE in results:
         raise UnknownOutcomeError(RESULT_LOST)  # It was resent. The next attempt reads again.
     return results
@@ -118,7 +120,7 @@ def commit_command(
         commands = mark_stepwise([*map(_write_command, writes)])
     if reservations:
         commands.append(("DEL", *sorted(reservations)))
-    return pack_conditional(conditions, commands)
+    return pack_conditional_transaction(conditions, commands)
 
 
 def _write_command(write: BufferedWrite) -> Command:
@@ -146,7 +148,7 @@ def reserve_command(names: Collection[str], seconds: float) -> Command:
     commands: list[Command] = []
     for name in names:
         commands += ("SADD", name, "1"), ("PEXPIRE", name, to_ttl_ms(seconds))
-    return pack_conditional(_absence_conditions(names), commands)
+    return pack_conditional_transaction(_absence_conditions(names), commands)
 
 
 async def find_invalid_reservations(send: Send, keys: Collection[str]) -> set[str]:

@@ -314,7 +314,7 @@ def parse_client_batch(arguments: Sequence[bytes], config: CommandConfig) -> Com
         # - A custom state machine would accept the placeholder, or give it a different error.
         raise InvalidCommandError("ERR these commands cannot be done together")
     size_limited = [machine.bounded(command, config.value_bytes_max) for command in checked]
-    return pipelines.pack(size_limited, reads=all(map(machine.is_read, size_limited)))
+    return pipelines.pack_pipeline(size_limited, reads=all(map(machine.is_read, size_limited)))
 
 
 def limit_batch_results(command: Command, result: Result) -> Result:

@@ -129,7 +129,7 @@ def _authorize_proposal(propose: Propose, rights: Rights, machine: StateMachine)
         # A custom state machine may have a real command with the placeholder's name.
         command_signatures = machine.forms
         if {*allowed} != {placeholder} and placeholder[0] not in command_signatures:
-            command = pipelines.pack(allowed, reads=False)
+            command = pipelines.pack_pipeline(allowed, reads=False)
             refusal = None
     raise_if_refused(refusal)
     if request_id is not None:

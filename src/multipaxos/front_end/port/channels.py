@@ -20,7 +20,7 @@ from typing import TypeAlias
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import Subscribe, SubscriptionKind
 from multipaxos.front_end.log import Log
-from multipaxos.front_end.port.memory_budget import UNCOUNTED_BYTES
+from multipaxos.front_end.port.memory_budget import CLIENT_MEMORY_ALLOWANCE_BYTES
 from multipaxos.front_end.port.output import Output
 from multipaxos.front_end.port.pubsub_delivery import (
     DeliveryQueue,
@@ -389,7 +389,7 @@ class Subscriber:
             return
         self._backlog.append(batch.encode(patterns, self.request_input.client_state.encoding))
         self.backlog_bytes += len(self._backlog[-1])
-        if self.backlog_bytes > UNCOUNTED_BYTES:
+        if self.backlog_bytes > CLIENT_MEMORY_ALLOWANCE_BYTES:
             # Notify the connection now, not later, so that it checks this subscriber's memory
             # against the limit before the same messages are queued for thousands of others.
             self._on_message()

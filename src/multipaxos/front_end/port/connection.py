@@ -31,7 +31,7 @@ from multipaxos.front_end.logins import UNAUTHENTICATED
 from multipaxos.front_end.port.channels import BACKLOG_BYTES_MAX, Subscriber
 from multipaxos.front_end.port.context import PortContext
 from multipaxos.front_end.port.dispatch import Dispatcher
-from multipaxos.front_end.port.memory_budget import UNCOUNTED_BYTES
+from multipaxos.front_end.port.memory_budget import CLIENT_MEMORY_ALLOWANCE_BYTES
 from multipaxos.front_end.port.output import Output
 from multipaxos.front_end.port.submitter import RequestSubmitter
 from multipaxos.front_end.request_input import RequestInput
@@ -291,7 +291,8 @@ class ClientConnection(Protocol):
         if self._is_serving:
             return
         if (
-            self._current_request_bytes > UNCOUNTED_BYTES  # The memory budget ignores less.
+            self._current_request_bytes
+            > CLIENT_MEMORY_ALLOWANCE_BYTES  # The memory budget ignores less.
             or self.output.is_full
             or self in self.port.memory_budget
         ):

@@ -75,7 +75,7 @@ def prepare_transaction(
     is_new_enough = pipelines.supports_fingerprints(machine)  # Serves only as a version test.
     may_exceed_quota = is_new_enough and not all(map(machine.is_read, commands))
     if client_state.conditions or may_exceed_quota:
-        command = pipelines.pack_conditional(client_state.conditions, commands)
+        command = pipelines.pack_conditional_transaction(client_state.conditions, commands)
     elif commands:
         command = submitter.pack_pipeline(commands)
     else:

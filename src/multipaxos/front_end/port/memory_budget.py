@@ -9,7 +9,7 @@ from multipaxos.machines.state_machine import Result
 
 K = TypeVar("K")
 
-UNCOUNTED_BYTES = 16 * 1024
+CLIENT_MEMORY_ALLOWANCE_BYTES = 16 * 1024
 """
 The memory that each client may hold without being counted. A client within this amount is never
 disconnected for its memory.
@@ -55,7 +55,7 @@ class MemoryBudget(Generic[K]):
     def set_usage(self, client: K, size: int) -> None:
         """Record that *client* now holds *size* bytes."""
         self.used_bytes -= self._buffered_bytes.pop(client, 0)
-        if size > UNCOUNTED_BYTES:
+        if size > CLIENT_MEMORY_ALLOWANCE_BYTES:
             self._buffered_bytes[client] = size
             self.used_bytes += size
             self._evict_while_over_limit()

@@ -120,7 +120,7 @@ class RequestSubmitter:
     def pack_pipeline(self, commands: Sequence[Command]) -> Command:
         """Return *commands* as one pipeline."""
         is_read = self.port.command_config.machine.is_read
-        return pipelines.pack(commands, reads=all(map(is_read, commands)))
+        return pipelines.pack_pipeline(commands, reads=all(map(is_read, commands)))
 
     def submit_pipeline(self, first: Propose) -> None:
         """Submit the command *first* and those pipelined after it as one request. Reply to each."""

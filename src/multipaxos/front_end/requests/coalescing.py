@@ -140,7 +140,7 @@ class CommandCoalescer(Generic[Caller]):
             commands = _take_pipeline(waiting)
             batch = tuple(commands.values())
             if len(batch) > 1:
-                request = pipelines.pack(batch, reads=waiting is self._reads)
+                request = pipelines.pack_pipeline(batch, reads=waiting is self._reads)
             else:
                 request = batch[0]
         request_id = self._ids.take()

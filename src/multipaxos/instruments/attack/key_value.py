@@ -30,7 +30,7 @@ CLIENTS = tuple(f"c{number}" for number in range(1, 41))
 RANDOM_CLIENTS = CLIENTS[:5]
 """The clients that send random requests. The others write and read canary keys."""
 
-FIELDS = {kind: fields for kind, (_, *fields) in COMMANDS.items()}
+KV_REQUEST_FIELDS = {kind: fields for kind, (_, *fields) in COMMANDS.items()}
 TIMEOUT_SECONDS = 1.0
 RETRY_SECONDS = 0.5
 LOST_REPLY_CHANCE = 0.2
@@ -260,7 +260,7 @@ class KeyValueWorkload(Workload):
 
 
 def _is_request(body: Body) -> bool:
-    fields = FIELDS.get(str(body.get("type")))
+    fields = KV_REQUEST_FIELDS.get(str(body.get("type")))
     return fields is not None and all(type(body.get(name)) is int for name in {*fields, "msg_id"})
 
 

@@ -13,7 +13,7 @@ from typing import Any
 from multipaxos.instruments.bugs.blocked_clients import answer_from_own_state, client_port_bug
 from multipaxos.instruments.bugs.bug import redis_clients_plan
 from multipaxos.instruments.invariants.names import APPLIED_ONCE, LINEARIZABLE, ONE_TAKER
-from multipaxos.machines.commands.stream_info import reports_idle_times
+from multipaxos.machines.commands.stream_info import reports_stream_idle_times
 from multipaxos.machines.pipelines import READ_PIPELINE
 
 consumer_group_bug = partial(client_port_bug, plan=redis_clients_plan("groups"))
@@ -79,4 +79,6 @@ class TellsIdleTimesAlone:
         """Let the master read idle times like anything else."""
         # takes_link returns whether even a master must put a read into a link.
         takes_link = node.replica.takes_link
-        node.replica.takes_link = lambda read: takes_link(read) and not reports_idle_times(read)
+        node.replica.takes_link = lambda read: (
+            takes_link(read) and not reports_stream_idle_times(read)
+        )

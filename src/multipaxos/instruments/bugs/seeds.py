@@ -4,7 +4,7 @@ The seed that the simulator tries first, for each deliberate bug that few runs s
 The keys are the names for the option ``--bug``. This package's other modules describe each bug.
 """
 
-FIRST_SEEDS = {
+FIRST_SEED_BY_BUG = {
     "age-of-newest-try": 6,
     "any-value": 96,
     "early-vote-counted": 15,

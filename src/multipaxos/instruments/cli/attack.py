@@ -16,7 +16,7 @@ from multipaxos.cli.framework.entry_point import (
     EXIT_FAILED,
     EXIT_UNDECIDED,
     BadInputError,
-    CommandFailedError,
+    CliFailureError,
     report_write_errors,
 )
 from multipaxos.cli.framework.output import open_console
@@ -39,7 +39,7 @@ from multipaxos.instruments.attack.campaign import (
     run_campaign,
 )
 from multipaxos.instruments.attack.causes import likely_cause
-from multipaxos.instruments.attack.key_value import FIELDS
+from multipaxos.instruments.attack.key_value import KV_REQUEST_FIELDS
 from multipaxos.instruments.attack.process import CannotStartError, Program
 from multipaxos.instruments.attack.protocol import (
     DETERMINISM,
@@ -232,7 +232,7 @@ def _print_common_causes(console: Console, milestone: int, run: AttackRun) -> No
 def _may_be_for_another_workload(run: AttackRun) -> bool:
     kinds = {event.message.kind for event in run.events if event.message is not None}
     is_protocol_error = run.violation is not None and run.violation.rule == PROTOCOL
-    sent_kv_requests = run.setup.workload == "lin-kv" and not kinds.isdisjoint(FIELDS)
+    sent_kv_requests = run.setup.workload == "lin-kv" and not kinds.isdisjoint(KV_REQUEST_FIELDS)
     return sent_kv_requests and "write_ok" not in kinds and not is_protocol_error
 
 
@@ -260,7 +260,7 @@ def _generate_setups(options: dict[str, Any], *, is_lockstep: bool) -> Iterable[
 
 def _save_failure(program: Program, outcome: CampaignResult) -> None:
     click.echo(f"\n{describe_discovery(outcome)}")
-    check_safe_to_overwrite(FAILURE_FILE, "a saved run", FILE_MARKER, CommandFailedError)
+    check_safe_to_overwrite(FAILURE_FILE, "a saved run", FILE_MARKER, CliFailureError)
     with report_write_errors(FAILURE_FILE):
         FAILURE_FILE.write_bytes(encode_failure(outcome.last_run))
     replay_command = f"multipaxos attack --replay {FAILURE_FILE}"

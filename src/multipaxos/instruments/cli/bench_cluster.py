@@ -4,14 +4,19 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.configuration.config import Config, ConfigError, load_config
 from multipaxos.instruments.bench.admin_client import AdminClient, find_lease_holder
 from multipaxos.instruments.bench.credentials import NO_CREDENTIALS
 from multipaxos.instruments.bench.plan import DataSet
 from multipaxos.instruments.bench.reply_stats import LoadResult
 from multipaxos.instruments.bench.runner import Target
-from multipaxos.instruments.cli.processes import PROGRAM, LocalCluster, loopback_servers, wait_until
+from multipaxos.instruments.cli.server_harness import (
+    PROGRAM,
+    LocalCluster,
+    loopback_servers,
+    wait_until,
+)
 
 UIDS = "ABCDEFGHI"
 
@@ -74,7 +79,7 @@ class BenchCluster(LocalCluster):
             lambda: find_lease_holder(uids, self.credentials), seconds=self.wait_seconds_max
         )
         if master_endpoint is None:
-            raise CommandFailedError("No server became the master.")
+            raise CliFailureError("No server became the master.")
         self.master = uids[master_endpoint]
 
     @property

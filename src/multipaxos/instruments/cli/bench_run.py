@@ -14,7 +14,7 @@ from multipaxos.cli.framework.entry_point import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
     BadInputError,
-    CommandFailedError,
+    CliFailureError,
     as_sentence,
     report_write_errors,
 )
@@ -31,8 +31,8 @@ from multipaxos.instruments.cli.bench_output import (
     print_results,
     write_output,
 )
-from multipaxos.instruments.cli.processes import interrupt_on_first_signal
 from multipaxos.instruments.cli.progress import progress_bar
+from multipaxos.instruments.cli.server_harness import interrupt_on_first_signal
 
 FAILOVER_LOAD = Load(clients=64)
 """The load while the master is killed: its clients use all servers, and increment counters."""
@@ -82,7 +82,7 @@ class Benchmark:
         except KeyboardInterrupt:
             interrupted = True
         except BenchError as error:
-            raise CommandFailedError(as_sentence(error)) from error
+            raise CliFailureError(as_sentence(error)) from error
         print_results(open_console(), self.measurements)
         if self.output is not None and self.measurements:
             write_output(self.output, self.measurements, *self._run_metadata())
@@ -172,7 +172,7 @@ class Benchmark:
             for endpoint in endpoints:
                 with AdminClient(endpoint, self.credentials) as admin:
                     admin.execute(b"ROLE")  # A connection or login error is more informative.
-            raise CommandFailedError("None of the servers in --via is the master.")
+            raise CliFailureError("None of the servers in --via is the master.")
         self._preload_keys(master)
         try:
             for load in self.loads:

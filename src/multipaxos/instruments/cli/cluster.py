@@ -32,7 +32,7 @@ from multipaxos.configuration.advice import shell_quote
 from multipaxos.configuration.config import SERVERS_MAX, Config, built_in_config
 from multipaxos.instruments.cli.cluster_children import ChildServers
 from multipaxos.instruments.cli.options import DEFAULT_LAB_PORT, LAB_SERVER_OPTIONS, port_option
-from multipaxos.instruments.cli.processes import (
+from multipaxos.instruments.cli.server_harness import (
     POLL_SECONDS,
     interrupt_on_first_signal,
     write_config,

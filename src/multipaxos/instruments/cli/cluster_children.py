@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from rich.text import Text
 
 from multipaxos.cli.framework.output import open_console
-from multipaxos.instruments.cli.processes import ServerProcess, has_colour, terminate_all
+from multipaxos.instruments.cli.server_harness import ServerProcess, has_colour, terminate_all
 from multipaxos.instruments.simulation.campaigns.workers import describe_exit
 from multipaxos.trace.colours import RED, uid_style
 

@@ -17,7 +17,7 @@ from multipaxos.client import ClientError
 from multipaxos.configuration.config import Config, ConfigError
 from multipaxos.instruments.cli.cluster_children import ChildServers
 from multipaxos.instruments.cli.lab_launcher import open_lab
-from multipaxos.instruments.cli.processes import handle_termination_signals
+from multipaxos.instruments.cli.server_harness import handle_termination_signals
 from multipaxos.instruments.lab.live import LiveCluster
 from multipaxos.instruments.lab.live.stream import EventStream, TraceTail
 from multipaxos.instruments.lab.service import LabService

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.framework.entry_point import EXIT_FAILED, CommandFailedError
+from multipaxos.cli.framework.entry_point import EXIT_FAILED, CliFailureError
 from multipaxos.configuration.advice import shell_quote
 from multipaxos.instruments.cli.demo_cluster import DemoCluster
 from multipaxos.instruments.cli.demo_steps import INDENT, STEPS, Narrator
-from multipaxos.instruments.cli.processes import has_colour, interrupt_on_first_signal
+from multipaxos.instruments.cli.server_harness import has_colour, interrupt_on_first_signal
 from multipaxos.instruments.example import example_folder
 from multipaxos.trace.colours import GREEN, RED
 
@@ -41,7 +41,7 @@ def _run(narrator: Narrator) -> int:
             narrator.begin_step(number, title)
             try:
                 run_step(cluster, narrator)
-            except CommandFailedError as error:
+            except CliFailureError as error:
                 narrator.print(f"Step {number} failed: {error}.", f"bold {RED}", prefix=INDENT)
                 return EXIT_FAILED
     verified = f"All {len(STEPS)} steps were verified by asking the servers."

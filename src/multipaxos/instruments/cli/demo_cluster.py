@@ -8,10 +8,10 @@ from rich.text import Text
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen
-from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.client import Client, ClientError, HistoryLink
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import LocalCluster, loopback_servers, wait_until
+from multipaxos.instruments.cli.server_harness import LocalCluster, loopback_servers, wait_until
 
 UIDS = ("A", "B", "C")
 WAIT_SECONDS_MAX = 120.0
@@ -65,7 +65,7 @@ class DemoCluster(LocalCluster):
         with Client([self.endpoints[uid]]) as client:
             outcome = client.execute(*command, timeout_seconds=WAIT_SECONDS_MAX)
         if not isinstance(outcome, Chosen):
-            raise CommandFailedError(f"server {uid} did not apply the update: {outcome}")
+            raise CliFailureError(f"server {uid} did not apply the update: {outcome}")
         return outcome
 
     def history(self, uid: str) -> list[HistoryLink]:
@@ -77,7 +77,7 @@ class DemoCluster(LocalCluster):
         """Return the first true result of *poll*; fail the step if none comes in time."""
         if result := wait_until(poll, seconds=WAIT_SECONDS_MAX):
             return result
-        raise CommandFailedError(f"{failure_message} in {WAIT_SECONDS_MAX:.0f} seconds")
+        raise CliFailureError(f"{failure_message} in {WAIT_SECONDS_MAX:.0f} seconds")
 
     def wait_for_status(
         self, uid: str, condition: Callable[[dict[str, Any]], bool], failure_message: str
@@ -121,4 +121,4 @@ class DemoCluster(LocalCluster):
 def verify(condition: bool, failure_message: str) -> None:
     """Fail the step with *failure_message* unless *condition* holds."""
     if not condition:
-        raise CommandFailedError(failure_message)
+        raise CliFailureError(failure_message)

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from io import BufferedRWPair
 
-from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.instruments.cli.demo_cluster import WAIT_SECONDS_MAX, DemoCluster, verify
-from multipaxos.instruments.cli.processes import PROGRAM, free_ports
+from multipaxos.instruments.cli.server_harness import PROGRAM, free_ports
 
 
 class CounterClient:
@@ -60,4 +60,4 @@ def connect_through_proxy(cluster: DemoCluster) -> Iterator[CounterClient]:
         ):
             yield CounterClient(connection)
     except (ConnectionResetError, TimeoutError) as error:
-        raise CommandFailedError(f"the connection to the proxy failed: {error}") from error
+        raise CliFailureError(f"the connection to the proxy failed: {error}") from error

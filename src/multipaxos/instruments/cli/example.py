@@ -8,11 +8,11 @@ import click
 
 from multipaxos.cli.framework.entry_point import (
     BadInputError,
-    CommandFailedError,
+    CliFailureError,
     report_write_errors,
 )
 from multipaxos.configuration.advice import shell_quote
-from multipaxos.instruments.example import FILES, STORE, example_folder
+from multipaxos.instruments.example import FILES, KEY_VALUE_STORE_FOLDER, example_folder
 from multipaxos.system.platforms import IS_WINDOWS
 
 
@@ -48,22 +48,25 @@ def _check_copy(copy: Path) -> None:
     with exit_if_stuck(copy):
         failure = first_failure(copy)
     if failure:
-        raise CommandFailedError(failure)
+        raise CliFailureError(failure)
     # The rules are the invariants of Paxos. --master is the example's option for a stable leader.
     click.echo(f"No rule was broken in {RUNS} random runs, with and without --master.")
 
 
 def _write_copy(target: Path) -> None:
-    existing = [name for name in (*FILES, STORE) if os.path.lexists(target / name)]
+    existing = [name for name in (*FILES, KEY_VALUE_STORE_FOLDER) if os.path.lexists(target / name)]
     if existing:
         raise BadInputError(
             f"{target} has {existing[0]} already, so nothing was written. Name another directory."
         )
     source = example_folder()
-    store_files = [f"{STORE}/{path.name}" for path in (source / STORE).glob("*.py")]
+    store_files = [
+        f"{KEY_VALUE_STORE_FOLDER}/{path.name}"
+        for path in (source / KEY_VALUE_STORE_FOLDER).glob("*.py")
+    ]
     with report_write_errors(target):
-        (target / STORE).mkdir(parents=True)
-        for name in (*FILES, f"{STORE}/README.md", *store_files):
+        (target / KEY_VALUE_STORE_FOLDER).mkdir(parents=True)
+        for name in (*FILES, f"{KEY_VALUE_STORE_FOLDER}/README.md", *store_files):
             (target / name).write_bytes((source / name).read_bytes())
     click.echo(f"Wrote the example to {target}. Read its README.md, or start a server there:")
     click.echo(f"  {shell_quote(sys.executable)} server.py A")

@@ -17,7 +17,7 @@ from multipaxos.cli.framework.entry_point import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
     BadInputError,
-    CommandFailedError,
+    CliFailureError,
     as_bad_input,
     as_sentence,
     report_write_errors,
@@ -39,8 +39,8 @@ from multipaxos.instruments.bugs import Bug
 from multipaxos.instruments.bugs.beginners import BEGINNER_DEMOS
 from multipaxos.instruments.cli.options import bug_option, check_safe_to_overwrite, require_bug
 from multipaxos.instruments.cli.printer import Printer
-from multipaxos.instruments.cli.processes import interrupt_on_termination
 from multipaxos.instruments.cli.progress import status_line
+from multipaxos.instruments.cli.server_harness import interrupt_on_termination
 from multipaxos.instruments.diagram import collapse, stage
 from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.instruments.exploration import engine
@@ -266,7 +266,7 @@ def _explore(case: ExplorationCase, *, jobs: int, states_max: int | None) -> Exp
                 case.model, jobs=jobs, states_max=states_max, on_progress=show_progress
             )
     except (WorkerLostError, BoundsError) as error:
-        raise CommandFailedError(as_sentence(error)) from error
+        raise CliFailureError(as_sentence(error)) from error
 
 
 # -- output ----------------------------------------------------------------------------------------

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.cli.framework.entry_point import CliFailureError
 
 
 def open_browser(url: str) -> None:
@@ -51,7 +51,7 @@ def open_lab(
     try:
         server = LabServer(service, reactor=loop, port=port)
     except CannotListenError as error:
-        raise CommandFailedError(
+        raise CliFailureError(
             f"The lab cannot listen on port {port} of {HOST}: {error.socketError.strerror}. Choose "
             "another one with --port, or let it find a free one with --port 0."
         ) from error

@@ -12,7 +12,7 @@ from rich.text import Text
 from multipaxos.cli.framework.entry_point import (
     EXIT_FAILED,
     BadInputError,
-    CommandFailedError,
+    CliFailureError,
     as_bad_input,
     report_write_errors,
 )
@@ -120,7 +120,7 @@ def _check(name: str) -> None:
     script = Path(f"{name}.run.txt") if assessment.script else None
     if script is not None:
         check_safe_to_overwrite(
-            script, f"a run of {path}", f"# What {path}".encode(), CommandFailedError
+            script, f"a run of {path}", f"# What {path}".encode(), CliFailureError
         )
         with report_write_errors(script):
             script.write_text(assessment.script, encoding="utf-8")

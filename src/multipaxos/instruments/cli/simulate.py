@@ -34,7 +34,7 @@ from multipaxos.cli.framework.strategy_options import (
 )
 from multipaxos.composition import dependencies_of, strategy_names
 from multipaxos.instruments.bugs import Bug
-from multipaxos.instruments.bugs.seeds import FIRST_SEEDS
+from multipaxos.instruments.bugs.seeds import FIRST_SEED_BY_BUG
 from multipaxos.instruments.cli.options import bug_option, require_bug
 from multipaxos.instruments.cli.printer import Printer
 from multipaxos.instruments.cli.simulate_run import check_machine_determinism, simulate_one
@@ -234,7 +234,7 @@ def _seed_or_random(seed: int | None) -> int:
 
 def _simulate_campaign(bug: Bug | None, options: dict[str, Any]) -> int:
     from multipaxos.instruments.cli.campaign_folder import CampaignFolder
-    from multipaxos.instruments.cli.processes import interrupt_on_termination
+    from multipaxos.instruments.cli.server_harness import interrupt_on_termination
     from multipaxos.instruments.cli.simulate_campaign import simulate_many
 
     seed = options["seed"]
@@ -339,7 +339,7 @@ def _build_campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) ->
             pattern=base_plan,
             # These fields are not randomized.
             settled=frozenset((*RANDOMIZED_FIELDS, "servers")),
-            first_seed=FIRST_SEEDS.get(base_plan.bug or ""),
+            first_seed=FIRST_SEED_BY_BUG.get(base_plan.bug or ""),
         )
     combinations = [
         combination for combination in COMBINATIONS if combination.master or not base_plan.master

@@ -14,7 +14,7 @@ from multipaxos.cli.framework.entry_point import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
     BadInputError,
-    CommandFailedError,
+    CliFailureError,
     as_sentence,
 )
 from multipaxos.cli.framework.output import table
@@ -30,7 +30,7 @@ from multipaxos.instruments.cli.simulate_run import (
     shrink_and_print,
 )
 from multipaxos.instruments.cli.simulated_storage import disk_factory, make_messenger
-from multipaxos.instruments.invariants.step_coverage import PREREQUISITES
+from multipaxos.instruments.invariants.step_coverage import SPEC_STEP_PREREQUISITES
 from multipaxos.instruments.simulation.campaigns.campaign import (
     CampaignPlan,
     CampaignRun,
@@ -204,7 +204,7 @@ def _run_all(
     except WorkerLostError as error:
         _print_totals(printer, totals)
         printer.print()
-        raise CommandFailedError(as_sentence(error)) from error
+        raise CliFailureError(as_sentence(error)) from error
     return totals, None, False
 
 
@@ -334,7 +334,7 @@ def _print_spec_coverage(printer: Printer, total: Statistics) -> None:
     """
     rows = []
     width = len(f"{total.runs:,}")
-    for step in filter(total.possible_spec_steps.get, PREREQUISITES):
+    for step in filter(total.possible_spec_steps.get, SPEC_STEP_PREREQUISITES):
         covered_runs = total.taken_spec_steps[step]
         eligible_runs = total.possible_spec_steps[step]
         style = AMBER if covered_runs < RARE_FRACTION * eligible_runs else ""

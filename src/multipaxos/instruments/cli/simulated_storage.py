@@ -61,12 +61,12 @@ def disk_factory(plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
 
 
 def make_messenger(
-    replica: BaseReplicatedValue, configuration: ConfiguredAddresses, ask: ProbePeer
+    replica: BaseReplicatedValue, configuration: ConfiguredAddresses, probe_peer: ProbePeer
 ) -> Messenger:
     """Return a real server's codec and address book. Few runs need them, so the import is lazy."""
     from multipaxos.instruments.cli.simulated_messenger import SocketlessMessenger
 
-    return SocketlessMessenger(replica, configuration, ask)
+    return SocketlessMessenger(replica, configuration, probe_peer)
 
 
 def build_run(plan: RunPlan, **options: Any) -> RandomRun:

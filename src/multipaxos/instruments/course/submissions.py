@@ -145,7 +145,7 @@ class Submission:
         if len(self.files) == 1:
             return self.files
         code = {path: source_files_in(path, file) for path, file in self.files}
-        servers = [path for path in code if has_server(code[path])]
+        servers = [path for path in code if has_server_source_file(code[path])]
         superseded = [path for path in servers if path.suffix.lower() == ".zip"]
         if superseded and superseded == servers:
             dates = {path: max(file.date for file in code[path].values()) for path in superseded}
@@ -231,7 +231,7 @@ def source_files_in(path: PurePosixPath, file: SubmittedFile) -> dict[PurePosixP
     return {path: files[path] for path in student_sources(files)}
 
 
-def has_server(paths: Iterable[PurePosixPath]) -> bool:
+def has_server_source_file(paths: Iterable[PurePosixPath]) -> bool:
     """Return whether one of *paths* is named like a starter's server."""
     return any(strip_copy_suffix(path).name.lower() in SERVER_FILE_NAMES for path in paths)
 

@@ -9,7 +9,7 @@ from pathlib import PurePosixPath
 
 from multipaxos.instruments.course.submissions import (
     SubmittedFile,
-    has_server,
+    has_server_source_file,
     source_files_in,
     strip_copy_suffix,
 )
@@ -67,7 +67,7 @@ def _split_canvas_uploads(attributions: list[FileAttribution]) -> list[list[File
         return [attributions]
     # The assignment is to write a server, so one upload has at most one.
     contains_server = [
-        has_server(source_files_in(attribution.path, attribution.file))
+        has_server_source_file(source_files_in(attribution.path, attribution.file))
         for attribution in attributions
     ]
     names = [strip_copy_suffix(attribution.path) for attribution in attributions]

@@ -7,7 +7,7 @@ from typing import Any
 
 from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
 from multipaxos.trace.events import TraceEvent
-from multipaxos.trace.plain import master_in
+from multipaxos.trace.plain import master_elected_by
 
 # The kinds of background traffic. With "sync", servers find out whether they must catch up.
 SYNC = "sync"
@@ -33,7 +33,7 @@ def find_renewal_links(events: Sequence[TraceEvent]) -> set[int]:
     """Return the numbers of the log entries (links) that only renew the master's lease."""
     event_fields = (event.fields for event in events if event.kind in _KINDS_WITH_LINK_VALUE)
     links = {fields["instance"]: fields.get("link") or fields["value"] for fields in event_fields}
-    masters = {link: master_in(links[link]) for link in sorted(links)}
+    masters = {link: master_elected_by(links[link]) for link in sorted(links)}
     elections = [(link, master) for link, master in masters.items() if master]
     return {
         link
@@ -42,7 +42,7 @@ def find_renewal_links(events: Sequence[TraceEvent]) -> set[int]:
     }
 
 
-TRIGGER_KINDS = frozenset(
+STEP_START_EVENT_KINDS = frozenset(
     {"delivered", "called", "timer fired", "started", "stopped", "crashed", "paused", "resumed"}
 )
 """The events that make a server act. Its events up to the next trigger are their effects."""
@@ -78,7 +78,7 @@ class CausalIndex:
         self._effects: dict[int, list[int]] = {}
         latest_trigger: dict[str, int] = {}
         for event_index, event in enumerate(events):
-            if event.kind in TRIGGER_KINDS:
+            if event.kind in STEP_START_EVENT_KINDS:
                 latest_trigger[event.server] = event_index
             elif event.kind not in EXTERNAL_KINDS and event.server in latest_trigger:
                 effects = self._effects.setdefault(latest_trigger[event.server], [])

@@ -12,8 +12,8 @@ from multipaxos.instruments.diagram.index import (
     BACKGROUND_MESSAGES,
     LATE_VOTES,
     RENEWAL,
+    STEP_START_EVENT_KINDS,
     SYNC,
-    TRIGGER_KINDS,
     TraceIndex,
     find_renewal_links,
 )
@@ -49,7 +49,7 @@ NOTE_FORMATTERS = {
     for kind, wording in EVENT_WORDINGS.items()
     if wording.diagram_label is not None
 }
-NOTE_KINDS_AFTER_SAVE = NOTE_FORMATTERS.keys() - {"saved", "timer set", *TRIGGER_KINDS}
+NOTE_KINDS_AFTER_SAVE = NOTE_FORMATTERS.keys() - {"saved", "timer set", *STEP_START_EVENT_KINDS}
 """Notes that follow a save to disk, so that their row can carry the symbol for that save."""
 STATUS_EVENT_KINDS: dict[ServerStatus, tuple[Collection[str], Collection[str]]] = {
     ServerStatus.DOWN: ({"crashed", "stopped", "halted"}, {"started"}),
@@ -146,7 +146,7 @@ class _SceneBuilder:
                 yield from self._note_steps(event_index, event)
 
     def _track_event(self, event_index: int, event: TraceEvent) -> None:
-        if event.kind in TRIGGER_KINDS:  # An input, such as a message or a timeout.
+        if event.kind in STEP_START_EVENT_KINDS:  # An input, such as a message or a timeout.
             self._unshown_saves.pop(event.server, None)
             if "saved" in self.index.causes.effect_kinds(event_index):
                 self._unshown_saves[event.server] = event_index
@@ -319,7 +319,8 @@ class _SceneBuilder:
             server=event.server,
             words=label,
             kind=event.kind,
-            saved=event.kind not in TRIGGER_KINDS and self._consume_save_mark(event.server),
+            saved=event.kind not in STEP_START_EVENT_KINDS
+            and self._consume_save_mark(event.server),
         )
 
     def _describe_retransmission(self, event_index: int) -> str:

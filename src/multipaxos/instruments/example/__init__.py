@@ -18,7 +18,7 @@ FILES = (
     "client.py",
 )
 """The example's files, in reading order."""
-STORE = "store"
+KEY_VALUE_STORE_FOLDER = "store"
 """The folder within the example that makes it a key-value store."""
 
 

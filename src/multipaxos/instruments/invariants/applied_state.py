@@ -35,7 +35,7 @@ from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.flat_view import flatten_databases
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, Failure, Result, State, StateMachine
-from multipaxos.machines.versions.conversions import upgrade_output
+from multipaxos.machines.versions.conversions import output_in_newest_format
 from multipaxos.speed.parts import SnapshotPart
 
 STATE_TRANSFER_MESSAGES = frozenset({Decided, CatchUp, SnapshotPart})
@@ -271,7 +271,7 @@ class AppliedStateChecker:
 
     def _acceptable_results(self, link: int, result: Result) -> tuple[Result, ...]:
         """Return *result*, and the form that a server converts it to during a rolling upgrade."""
-        return result, upgrade_output(self.model.machine_for_link(link), result)
+        return result, output_in_newest_format(self.model.machine_for_link(link), result)
 
     def _check_read(
         self, uid: PeerID, request_id: RequestID, read: Command, outcome: Chosen

@@ -21,7 +21,7 @@ HAND_OVER = "decide a hand-over"  # A leadership transfer.
 NEW_MEMBERS = "decide new members or rules"  # Here, rules are the replicated settings.
 
 FAULTS = "faults"
-PREREQUISITES: Final[Mapping[str, tuple[str, ...]]] = {
+SPEC_STEP_PREREQUISITES: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(SPEC_STEPS, ()),
     "propose_as_master": ("master",),
     "trust": ("master",),  # The master begins to rely on its lease.
@@ -54,7 +54,10 @@ class StepCoverageChecker(ServiceRefinementChecker):
 
     def _record_step(self, name: str, *arguments: Any) -> None:
         getattr(rules.World, name)(self, *arguments)
-        if FAULTS in PREREQUISITES[name] and (name, arguments[0]) not in self._first_starts:
+        if (
+            FAULTS in SPEC_STEP_PREREQUISITES[name]
+            and (name, arguments[0]) not in self._first_starts
+        ):
             self._first_starts.add((name, arguments[0]))
         else:
             self.covered_steps.add(name)

@@ -8,7 +8,7 @@ the timer, and trust the lease for longer than it reported.
 from collections.abc import Sequence
 from dataclasses import replace
 
-from multipaxos.instruments.diagram.index import TRIGGER_KINDS
+from multipaxos.instruments.diagram.index import STEP_START_EVENT_KINDS
 from multipaxos.trace import TraceEvent
 
 CHECKER_EVENT_KINDS = ("chosen", "violated")
@@ -47,7 +47,7 @@ def extend_restarted_leases(events: Sequence[TraceEvent]) -> list[TraceEvent]:
         fields = event.fields
         if event.kind == "clock rate":
             clock_rates[event.server] = fields["rate"]
-        elif event.kind in TRIGGER_KINDS:  # The server begins to handle its next input.
+        elif event.kind in STEP_START_EVENT_KINDS:  # The server begins to handle its next input.
             lease_start_indexes.pop(event.server, None)
         elif event.kind == "lease began":
             lease_start_indexes[event.server] = event_index

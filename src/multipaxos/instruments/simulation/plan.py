@@ -16,7 +16,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.invariants.step_coverage import FAULTS, PREREQUISITES
+from multipaxos.instruments.invariants.step_coverage import FAULTS, SPEC_STEP_PREREQUISITES
 from multipaxos.instruments.simulation.nemesis.fault_plan import (
     FAULT_LEVELS,
     LEVELS_WITH_FAULTS,
@@ -307,7 +307,9 @@ class RunPlan:
         features = set(self.strategies)
         if self.faults in LEVELS_WITH_FAULTS:
             features.add(FAULTS)
-        return tuple(step for step, needs in PREREQUISITES.items() if features.issuperset(needs))
+        return tuple(
+            step for step, needs in SPEC_STEP_PREREQUISITES.items() if features.issuperset(needs)
+        )
 
     def fault_plan(self) -> FaultPlan:
         """Return this run's fault probabilities."""

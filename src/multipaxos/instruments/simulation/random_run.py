@@ -25,7 +25,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.linearizability import UndecidedError, check_linearizable
 from multipaxos.instruments.invariants.names import LINEARIZABLE, PROGRESS
-from multipaxos.instruments.invariants.step_coverage import PREREQUISITES
+from multipaxos.instruments.invariants.step_coverage import SPEC_STEP_PREREQUISITES
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_from_assertion
 from multipaxos.instruments.simulation.clock import random_clock_rates
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -348,7 +348,7 @@ class RandomRun:
             old_copies=self.nemesis.rollbacks.counts(),
             harm=self._rollback_violation,
             could_take=self.plan.possible_steps,
-            took=tuple(step for step in PREREQUISITES if step in covered_steps),
+            took=tuple(step for step in SPEC_STEP_PREREQUISITES if step in covered_steps),
             stopped_early=self._rollback_violation is not None or is_check_abandoned,
         )
 

@@ -17,7 +17,7 @@ from multipaxos.machines.collections.data_types import (
     SortedSet,
 )
 from multipaxos.machines.commands.all_keys import SCAN_COUNT_DEFAULT
-from multipaxos.machines.commands.object_encoding import compact_items
+from multipaxos.machines.commands.object_encoding import items_if_compact
 from multipaxos.machines.declaring.command_parser import SYNTAX_ERROR, int_at_least, parse_int
 from multipaxos.machines.keyspace.cost import OBJECT_BYTES
 from multipaxos.machines.keyspace.entries import INTEGER_MAX
@@ -178,7 +178,7 @@ def scan_reply(
     *format_item* converts an item into its strings for the reply. An item is returned only if the
     first of its strings matches *pattern*.
     """
-    items = None if cursor else compact_items(keyspace, collection)
+    items = None if cursor else items_if_compact(keyspace, collection)
     scanned_items: Iterable[Any]
     if items:
         # Like Redis, return a small collection in a single call. The cursor stays 0.

@@ -200,7 +200,7 @@ def _search(name: str, keyspace: Keyspace, key: str, *clauses: Clause) -> Result
         else:
             scores = [match.meters / unit for match in matches]
         pairs = zip([match.member for match in matches], scores, strict=True)
-        return sorted_sets.replace(keyspace, destination, [*pairs])
+        return sorted_sets.store_sorted_set(keyspace, destination, [*pairs])
     if options.keys().isdisjoint(_WITH_OPTIONS):
         return tuple([match.member for match in matches])
     keyspace.add_cost(POSITION_COST * len(matches))

@@ -21,7 +21,7 @@ from itertools import accumulate
 from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.keyspace import lock_records
 from multipaxos.machines.keyspace.cost import ESCAPE_COST, MATCHED_KEY_COST, cost_to_copy
-from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, Encoding
+from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     ATTACHED,
     Entries,
@@ -76,7 +76,7 @@ def is_related_key(name: str, lock_keys: Container[str]) -> bool:
 
 
 def wakeup_notifications(
-    before: Entries, after: Entries, command: Command, encoding: Encoding = CURRENT_ENCODING
+    before: Entries, after: Entries, command: Command, encoding: StorageEncoding = CURRENT_ENCODING
 ) -> tuple[Change, ...]:
     """
     Return the key changes that notify the next waiter, if *command* has handed it the lock.

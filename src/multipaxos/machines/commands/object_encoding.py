@@ -54,7 +54,7 @@ def sort_if_intset(keyspace: Keyspace, members: list[str]) -> list[str] | None:
     return sorted(members, key=int) if len(numbers) == len(members) else None
 
 
-def compact_items(keyspace: Keyspace, collection: Set | Hash | SortedSet) -> list[Any] | None:
+def items_if_compact(keyspace: Keyspace, collection: Set | Hash | SortedSet) -> list[Any] | None:
     """
     Return all items of *collection* in order if Redis would hold it compactly, or else None.
 
@@ -116,17 +116,17 @@ def _list_encoding(keyspace: Keyspace, key: str) -> str:
 
 
 def _set_encoding(keyspace: Keyspace, key: str) -> str:
-    if members := compact_items(keyspace, Set(keyspace, key)):
+    if members := items_if_compact(keyspace, Set(keyspace, key)):
         return "intset" if sort_if_intset(keyspace, members) else "listpack"
     return "hashtable"
 
 
 def _hash_encoding(keyspace: Keyspace, key: str) -> str:
-    return "listpack" if compact_items(keyspace, Hash(keyspace, key)) else "hashtable"
+    return "listpack" if items_if_compact(keyspace, Hash(keyspace, key)) else "hashtable"
 
 
 def _sorted_set_encoding(keyspace: Keyspace, key: str) -> str:
-    return "listpack" if compact_items(keyspace, SortedSet(keyspace, key)) else "skiplist"
+    return "listpack" if items_if_compact(keyspace, SortedSet(keyspace, key)) else "skiplist"
 
 
 _ENCODINGS = {

@@ -12,7 +12,7 @@ from multipaxos.machines.commands.sorted_sets import (
     WITH_SCORES,
     ScoredMember,
     members_reply,
-    replace,
+    store_sorted_set,
 )
 from multipaxos.machines.declaring.command_parser import parse_int
 from multipaxos.machines.declaring.declarations import DeclarationTable
@@ -174,7 +174,7 @@ for _usage, _by, _backwards in (
 
 @writes(f"ZRANGESTORE destinationkey sourcekey {_RANGE}", converters=_CONVERTERS)
 def _store(keyspace: Keyspace, destination: str, *arguments: Any) -> Result:
-    return replace(keyspace, destination, _select(keyspace, *arguments))
+    return store_sorted_set(keyspace, destination, _select(keyspace, *arguments))
 
 
 def _count(range_type: str, keyspace: Keyspace, key: str, low: str, high: str) -> Result:

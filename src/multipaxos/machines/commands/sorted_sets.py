@@ -64,7 +64,7 @@ def members_reply(
     return tuple([item for member, score in pairs for item in (member, format_double(score))])
 
 
-def replace(keyspace: Keyspace, key: str, pairs: Sequence[ScoredMember]) -> int:
+def store_sorted_set(keyspace: Keyspace, key: str, pairs: Sequence[ScoredMember]) -> int:
     """Replace whatever *key* holds with a sorted set of *pairs*; return its size."""
     keyspace.delete(key)
     return SortedSet(keyspace, key).update(pairs)
@@ -383,7 +383,7 @@ def _combined_reply(combine: _Combine, keyspace: Keyspace, *arguments: Any) -> R
 
 def _store(combine: _Combine, keyspace: Keyspace, destination: str, *arguments: Any) -> Result:
     pairs = collect_items(keyspace, _combine_sets(combine, keyspace, *arguments))
-    return replace(keyspace, destination, pairs)
+    return store_sorted_set(keyspace, destination, pairs)
 
 
 def _converters_for(name: str) -> dict[str, Callable[[str], Any]]:

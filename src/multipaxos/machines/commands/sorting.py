@@ -12,7 +12,7 @@ from typing import NamedTuple
 from multipaxos.machines.chunking import sorted_in_chunks
 from multipaxos.machines.collections.data_types import ELEMENT_COST, Hash, List, Set, SortedSet
 from multipaxos.machines.commands.numbers import parse_double
-from multipaxos.machines.commands.object_encoding import compact_items, sort_if_intset
+from multipaxos.machines.commands.object_encoding import items_if_compact, sort_if_intset
 from multipaxos.machines.declaring.clause_parser import Clause, ClauseParser
 from multipaxos.machines.declaring.command_parser import CONVERTERS, KEY_CHARACTERS_MAX, parse_int
 from multipaxos.machines.declaring.declarations import DeclarationTable
@@ -108,7 +108,7 @@ def _intset_members(keyspace: Keyspace, key: str) -> list[str] | None:
     """If *key* holds a small set of integers, return them in ascending order; otherwise None."""
     if keyspace.type_name(key) != Set.type_name:
         return None
-    members = compact_items(keyspace, Set(keyspace, key))
+    members = items_if_compact(keyspace, Set(keyspace, key))
     return members and sort_if_intset(keyspace, members)
 
 

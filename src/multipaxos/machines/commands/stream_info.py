@@ -49,7 +49,7 @@ A summary contains no idle times.
 """
 
 
-def reports_idle_times(read: Command) -> bool:
+def reports_stream_idle_times(read: Command) -> bool:
     """
     Return whether *read* (a command or pipeline) may report idle times of entries or consumers.
 

@@ -22,7 +22,7 @@ from multipaxos.machines.declaring.command_parser import CONVERTERS, CommandPars
 from multipaxos.machines.declaring.reply_shapes import PLAIN, ReplyShape
 from multipaxos.machines.declaring.usage import parse_usage
 from multipaxos.machines.keyspace.databases import DATABASE_MARKER, split_database
-from multipaxos.machines.keyspace.encodings import Encoding
+from multipaxos.machines.keyspace.encodings import StorageEncoding
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.keyspace.injected_arguments import split_size_limit
@@ -115,7 +115,9 @@ class Declaration:
     A function that returns whether the command may be delayed a little, because its client must
     wait for another client anyway. An example is a request for a lock that is held.
     """
-    notifications: Callable[[Entries, Entries, Command, Encoding], tuple[Change, ...]] | None = None
+    notifications: (
+        Callable[[Entries, Entries, Command, StorageEncoding], tuple[Change, ...]] | None
+    ) = None
     """
     A function that returns extra notifications for clients that watch keys. They are sent along
     with the usual notifications about the keys that the command has changed.

@@ -16,7 +16,7 @@ from multipaxos.machines.pipelines import (
     PIPELINE_NAMES,
     WATCHED,
     has_cost_limit,
-    pack,
+    pack_pipeline,
     read_for_condition,
     unpack,
 )
@@ -53,7 +53,7 @@ def decode_command(machine: StateMachine, name: str, arguments: Iterable[bytes])
         return _escape_non_values(unwrapped, command)
     with suppress(ValueError):
         commands = [_escape_non_values(unwrapped, subcommand) for subcommand in unpack(command)]
-        return (name, *pack(commands, reads=False)[1:])
+        return (name, *pack_pipeline(commands, reads=False)[1:])
     return command  # The pipeline is malformed, and will be refused later.
 
 
@@ -103,7 +103,7 @@ def bind_to_database(machine: StateMachine, command: Command, database: int) -> 
         subcommands = [
             bind_to_database(machine, subcommand, database) for subcommand in unpack(command)
         ]
-        return (name, *pack(subcommands, reads=False)[1:])
+        return (name, *pack_pipeline(subcommands, reads=False)[1:])
     if name == EXPECT:
         # This condition holds the hash of the expected result, followed by a read command.
         read = bind_to_database(machine, read_for_condition(command), database)

@@ -320,7 +320,7 @@ def has_uniform_cost_limit(machine: StateMachine) -> bool:
     return isinstance(built_in, KeyedMachine) and not built_in.encoding.has_legacy_cost_limits
 
 
-def for_quick_reads(machine: StateMachine, time: int) -> StateMachine:
+def with_read_cost_limit(machine: StateMachine, time: int) -> StateMachine:
     """Return *machine* at *time*, set up so that a slow read gets the result READ_TOO_SLOW."""
     machine_at_time = machine.at(time)
     built_in = unwrap_machine(machine_at_time)

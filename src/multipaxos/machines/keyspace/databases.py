@@ -20,7 +20,7 @@ from immutables import Map
 
 from multipaxos.machines.keyspace.entries import Entries, as_entries
 from multipaxos.machines.keyspace.pages import (
-    HIDDEN_EXPIRY,
+    HIDDEN_ENTRY_EXPIRY,
     OTHER_DATABASES_KEY,
     has_pages_to_free,
     key_count,
@@ -144,7 +144,7 @@ def with_databases(state: Entries, changed: Mapping[int, Entries]) -> Entries:
         others[str(database)] = new_entries
     nonempty = Map({number: entries for number, entries in others.items() if entries})
     if nonempty:
-        return state.set(OTHER_DATABASES_KEY, (nonempty, HIDDEN_EXPIRY))
+        return state.set(OTHER_DATABASES_KEY, (nonempty, HIDDEN_ENTRY_EXPIRY))
     return isolate_database(state, 0)
 
 

@@ -1,7 +1,7 @@
 """
 How each version of the built-in state machines stores bytes as text, and which limits it has.
 
-Commands take the conversion functions and the limits from the :class:`Encoding` of the running
+Commands take the conversion functions and the limits from the :class:`StorageEncoding` of the running
 version, so the same command code can replay the log of any version. Bytes that are not valid UTF-8
 are either encoded in base64 or escaped: see :mod:`multipaxos.machines.texts`.
 
@@ -24,7 +24,7 @@ from multipaxos.machines.texts.sizes import (
 )
 
 
-class Encoding(NamedTuple):
+class StorageEncoding(NamedTuple):
     """The text conversions, limits and features of one version of the built-in state machines."""
 
     bytes_of: Callable[[str], bytes] = texts.bytes_of
@@ -99,7 +99,7 @@ class Encoding(NamedTuple):
         return self.from_escaped(self.as_escaped(key) + suffix)
 
 
-CURRENT_ENCODING = Encoding()
+CURRENT_ENCODING = StorageEncoding()
 
 ENCODING_V9 = CURRENT_ENCODING._replace(flush_preserves_valkeys=False)
 
@@ -151,7 +151,7 @@ appended suffixes to them. Only some of its commands enforced the limit on the s
 
 def _encoding_without_base64(
     bytes_of: Callable[[str], bytes], value_of: Callable[[bytes], str]
-) -> Encoding:
+) -> StorageEncoding:
     def length_of(text: str) -> int:
         return len(text if text.isascii() else bytes_of(text))
 

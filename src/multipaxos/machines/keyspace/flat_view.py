@@ -31,10 +31,10 @@ from multipaxos.machines.keyspace.databases import (
     with_databases,
 )
 from multipaxos.machines.keyspace.entries import Entries
-from multipaxos.machines.keyspace.pages import HIDDEN_EXPIRY, OTHER_DATABASES_KEY
+from multipaxos.machines.keyspace.pages import HIDDEN_ENTRY_EXPIRY, OTHER_DATABASES_KEY
 from multipaxos.machines.state_machine import State
 
-_DATABASES_PLACEHOLDER = "", HIDDEN_EXPIRY
+_DATABASES_PLACEHOLDER = "", HIDDEN_ENTRY_EXPIRY
 """An entry is a value and an expiry time. This time is in the past, which hides the entry."""
 
 

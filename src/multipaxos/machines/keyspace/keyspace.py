@@ -24,7 +24,7 @@ from multipaxos.machines.keyspace.cost import (
 )
 from multipaxos.machines.keyspace.database_selection import DatabaseSelection
 from multipaxos.machines.keyspace.databases import DATABASE_PREFIXES, other_databases
-from multipaxos.machines.keyspace.encodings import Encoding
+from multipaxos.machines.keyspace.encodings import StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     ATTACHED,
     Entries,
@@ -70,13 +70,13 @@ WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _JSON_QUOTES_BYTES = len('""')
 
 PreservedEntries: TypeAlias = Callable[
-    [int, Entries, Entries, Encoding], Iterable[tuple[str, Entry]]
+    [int, Entries, Entries, StorageEncoding], Iterable[tuple[str, Entry]]
 ]
 """
 A function that returns the entries that survive a FLUSHDB.
 
 It gets the time, all entries, the few keys that may survive (such as held locks), and an
-:class:`Encoding`, which says how the running version of the state machine stores bytes as text.
+:class:`StorageEncoding`, which says how the running version of the state machine stores bytes as text.
 """
 
 
@@ -97,7 +97,11 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
     """The value that :meth:`write` stored last, and an upper bound on its size."""
 
     def __init__(
-        self, state: State, time: int, encoding: Encoding, sized_state: SizedState | None = None
+        self,
+        state: State,
+        time: int,
+        encoding: StorageEncoding,
+        sized_state: SizedState | None = None,
     ) -> None:
         """
         Begin with the contents of *state*. Writes go to a copy, so *state* is never changed.
@@ -542,7 +546,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         return ESCAPE_COST * len(text) if is_slow else cost_to_copy(text)
 
 
-def _too_large_error(size: int, size_max: float, encoding: Encoding) -> CommandFailedError:
+def _too_large_error(size: int, size_max: float, encoding: StorageEncoding) -> CommandFailedError:
     if encoding.allows_large_requests:
         return CommandFailedError(
             f"ERR the text would be too large: it would have {size} bytes, and "

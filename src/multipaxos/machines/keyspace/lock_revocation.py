@@ -7,7 +7,7 @@ the holder has released it or its lease is over, so there are never two holders 
 
 from collections.abc import Iterator
 
-from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, Encoding
+from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     ATTACHED,
     Entries,
@@ -34,7 +34,7 @@ If the client has logged in, the user's name and "/" follow the prefix.
 
 
 def flush_survivors(
-    time: int, entries: Entries, indexed_keys: Entries, encoding: Encoding = CURRENT_ENCODING
+    time: int, entries: Entries, indexed_keys: Entries, encoding: StorageEncoding = CURRENT_ENCODING
 ) -> Iterator[tuple[str, Entry]]:
     """
     Yield the keys and entries that survive a FLUSHDB of *entries*.

@@ -15,7 +15,7 @@ from typing import Any
 
 from multipaxos.machines.keyspace.cost import BYTES_PER_COST_UNIT, PAGE_COST
 from multipaxos.machines.keyspace.pages import (
-    HIDDEN_EXPIRY,
+    HIDDEN_ENTRY_EXPIRY,
     META_PAGE_KEY,
     PAGE_PREFIX,
     Page,
@@ -84,7 +84,7 @@ class PageStore(WorkingCopy):
         old = self._entries.get(key)
         if old is None:
             if page is not None:
-                self._put(key, None, (page, HIDDEN_EXPIRY), ENTRY_BYTES + size_of_page(page))
+                self._put(key, None, (page, HIDDEN_ENTRY_EXPIRY), ENTRY_BYTES + size_of_page(page))
             return
         old_page = old[0]
         if old is self._original_entries.get(key):
@@ -95,11 +95,11 @@ class PageStore(WorkingCopy):
         if page is None:
             self._put(key, old, None, -ENTRY_BYTES - size_of_page(old_page))
         elif type(page) is str:
-            self._put(key, old, (page, HIDDEN_EXPIRY), len(page) - len(old_page))
+            self._put(key, old, (page, HIDDEN_ENTRY_EXPIRY), len(page) - len(old_page))
         else:
             has_same_children = page[0] is old_page[0]
             growth = 0 if has_same_children else size_of_page(page) - size_of_page(old_page)
-            self._put(key, old, (page, HIDDEN_EXPIRY), growth)
+            self._put(key, old, (page, HIDDEN_ENTRY_EXPIRY), growth)
 
     def free_page(self, key: str) -> None:
         """Remove the page *key*, but not its children. Do nothing if *key* is empty."""
@@ -125,7 +125,9 @@ class PageStore(WorkingCopy):
             self.undo_log += zip(pages, repeat(None))
         if self._entries is not self._mutable_entries:
             self._entries = self._mutable_entries = self._entries.mutate()
-        self._entries.update(zip(pages, zip(pages.values(), repeat(HIDDEN_EXPIRY)), strict=True))
+        self._entries.update(
+            zip(pages, zip(pages.values(), repeat(HIDDEN_ENTRY_EXPIRY)), strict=True)
+        )
         self.growth_bytes += ENTRY_BYTES * len(pages) + sum(map(size_of_page, pages.values()))
         self.peak_growth_bytes = max(self.peak_growth_bytes, self.growth_bytes)
 

@@ -42,7 +42,7 @@ page will get, and the count of existing pages. The third is empty.
 """
 OTHER_DATABASES_KEY = f"{PAGE_PREFIX}databases"
 """The key of the entry that holds databases 1 to 15. It is hidden from clients like a page."""
-HIDDEN_EXPIRY = 0
+HIDDEN_ENTRY_EXPIRY = 0
 """
 The expiry time in a page's entry.
 
@@ -139,7 +139,9 @@ def inline_leaf_of(text: str) -> str:
 
 def is_page(key: str, entry: State) -> bool:
     """Return whether *entry*, which is stored under *key*, is a page."""
-    return type(entry) is tuple and key.startswith(PAGE_PREFIX) and entry[1:] == (HIDDEN_EXPIRY,)
+    return (
+        type(entry) is tuple and key.startswith(PAGE_PREFIX) and entry[1:] == (HIDDEN_ENTRY_EXPIRY,)
+    )
 
 
 def size_of_page(page: Page) -> int:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from multipaxos.machines.keyspace.cost import cost_to_store
-from multipaxos.machines.keyspace.encodings import Encoding
+from multipaxos.machines.keyspace.encodings import StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     Entries,
     Entry,
@@ -22,7 +22,7 @@ class WorkingCopy(CommandCostMeter):
 
     time: int
     """The time at which the commands run, in microseconds of the clock that all servers share."""
-    encoding: Encoding
+    encoding: StorageEncoding
     """How the current version of the state machine stores bytes as strings."""
     growth_bytes = 0
     """By how many bytes the state has grown so far; negative if it has shrunk."""

@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 BASE64_CHARACTER_SECONDS = 5e-8
 """The estimated time to convert one character of an escaped value to base64."""
-VISIT_SECONDS = 1e-6
+SCAN_PER_KEY_SECONDS = 1e-6
 """The estimated time to check whether one value must be converted to base64."""
 VERSION_SWITCHED = Failure("REFUSED the chain has just switched to a new version: send this again")
 """
@@ -65,7 +65,7 @@ def is_old_version(machine: StateMachine) -> bool:
     """
     Return whether *machine* is an earlier version of a built-in one.
 
-    If so, :func:`upgrade_output` must convert its results before clients see them.
+    If so, :func:`output_in_newest_format` must convert its results before clients see them.
     """
     # Both built-in machines store keys. The "register" also lets commands omit the key.
     return machine.version < NEWEST_VERSION and machine.kind in ("dictionary", "register")
@@ -84,7 +84,7 @@ def downgrade_command(machine: StateMachine, command: Command) -> Command:
     return tuple(map(as_escaped, command)) if predates_base64(machine) else command
 
 
-def upgrade_output(machine: StateMachine, output: T) -> T:
+def output_in_newest_format(machine: StateMachine, output: T) -> T:
     """
     Convert an output of *machine* to the form that the newest version uses.
 

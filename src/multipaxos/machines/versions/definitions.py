@@ -40,7 +40,7 @@ from multipaxos.machines.keyspace.encodings import (
     ENCODING_V7,
     ENCODING_V8,
     ENCODING_V9,
-    Encoding,
+    StorageEncoding,
 )
 from multipaxos.machines.keyspace.entries import (
     ATTACHED,
@@ -64,7 +64,7 @@ class MachineVersion(NamedTuple):
 
     commands: DeclarationTable
     """The declarations of its commands, by name."""
-    encoding: Encoding
+    encoding: StorageEncoding
     """How it stores bytes as text, and which limits it has."""
 
 
@@ -73,7 +73,7 @@ VERSIONS = [MachineVersion(_CURRENT_COMMANDS, CURRENT_ENCODING)]
 """All versions, the oldest first."""
 
 
-def _add_older_version(command_names: str, encoding: Encoding) -> DeclarationTable:
+def _add_older_version(command_names: str, encoding: StorageEncoding) -> DeclarationTable:
     """
     Add a version that is older than all versions defined so far, and return its table of commands.
 
@@ -262,7 +262,7 @@ def _clear(preserved: PreservedEntries, keyspace: Keyspace, mode: str = "SYNC") 
 
 
 def _without_expiring_locks(
-    time: int, entries: Entries, indexed_keys: Entries, encoding: Encoding
+    time: int, entries: Entries, indexed_keys: Entries, encoding: StorageEncoding
 ) -> Iterator[tuple[str, Entry]]:
     """Yield what survived a flush in version 3: held locks, but no unchanged entry with a TTL."""
     surviving = flush_survivors(time, entries, indexed_keys, encoding)

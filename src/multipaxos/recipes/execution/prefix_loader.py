@@ -17,7 +17,7 @@ from multipaxos.client.value import Value
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
 from multipaxos.system.forking import restart_after_fork
-from multipaxos.system.threads import may_gevent_patch, sleep_for_new_thread, start_daemon
+from multipaxos.system.threads import gevent_safe_sleep_function, may_gevent_patch, start_daemon
 
 KEYS_PER_READ = 1000
 """The most keys that one request reads."""
@@ -71,7 +71,7 @@ class Preloader:
         # The thread must not refer to self, which would keep the preloader alive.
         weak_self = ref(self)
         pid = os.getpid()
-        sleep = sleep_for_new_thread()
+        sleep = gevent_safe_sleep_function()
         pool = self._store._pool
         runner = self._runner
         prefix = self._prefix

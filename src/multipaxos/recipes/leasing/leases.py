@@ -40,7 +40,7 @@ from multipaxos.system.forking import check_for_fork, reset_after_fork
 
 RENEWALS_PER_LEASE = 4
 """A lease is renewed after a quarter of its time, and given up when only a quarter is left."""
-TICK_SECONDS_MAX = 0.25
+RENEWAL_ALIGNMENT_SECONDS_MAX = 0.25
 """
 Renewal times are rounded down to ticks of the wall clock. Short leases have shorter ticks.
 
@@ -143,7 +143,7 @@ class LeaseSet:
         self._renewal_seconds = self.validity_seconds / RENEWALS_PER_LEASE
         # A power of two, so that the ticks of different leases coincide.
         tick_seconds = 2.0 ** floor(log2(self._renewal_seconds / TICKS_PER_RENEWAL_MIN))
-        self._tick_seconds = min(tick_seconds, TICK_SECONDS_MAX)
+        self._tick_seconds = min(tick_seconds, RENEWAL_ALIGNMENT_SECONDS_MAX)
         self.after_fork()
         reset_after_fork(self)
         all_lease_sets.add(self)

@@ -30,7 +30,7 @@ from multipaxos.chain.proxy_sessions import (
     ProxySessions,
 )
 from multipaxos.machines import charter
-from multipaxos.machines.json_values import freeze, result_from_json, result_to_json, thaw
+from multipaxos.machines.json_values import freeze, result_from_json, result_to_json, to_json_value
 from multipaxos.machines.pipelines import LargeRequest, measure_if_large
 from multipaxos.machines.state_machine import Result, State
 from multipaxos.runtime.codec import wire
@@ -236,7 +236,7 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.WireSnapshot:
         for client, session in snapshot.sessions.items()
     )
     # thaw() converts the immutable state to lists and dicts.
-    serializable = snapshot.replaced(value=thaw(snapshot.value), sessions=sessions)
+    serializable = snapshot.replaced(value=to_json_value(snapshot.value), sessions=sessions)
     proxies = snapshot.proxies  # The sessions of our Redis proxies.
     if proxies is not None:
         rows = tuple(_proxy_row(client, session) for client, session in proxies.sessions.items())

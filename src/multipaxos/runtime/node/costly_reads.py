@@ -18,10 +18,10 @@ from multipaxos.loop.time_slices import TimeSlicer
 from multipaxos.loop.worker_thread import in_thread
 from multipaxos.machines import pipelines
 from multipaxos.machines.chunking import CHUNK_ITEMS
-from multipaxos.machines.commands.stream_info import reports_idle_times
+from multipaxos.machines.commands.stream_info import reports_stream_idle_times
 from multipaxos.machines.declaring.declarations import run_to_completion
 from multipaxos.machines.execution.incremental_reads import read_incrementally
-from multipaxos.machines.execution.pipelined import for_quick_reads, unwrap_machine
+from multipaxos.machines.execution.pipelined import unwrap_machine, with_read_cost_limit
 from multipaxos.machines.keyed_machine import EXPENSIVE_COMMANDS, SCANNING_COMMANDS, KeyedMachine
 from multipaxos.machines.keyspace.cost import READ_TOO_SLOW
 from multipaxos.machines.keyspace.databases import (
@@ -31,13 +31,13 @@ from multipaxos.machines.keyspace.databases import (
 )
 from multipaxos.machines.keyspace.incremental_scan import ScanIndex, Steps
 from multipaxos.machines.state_machine import Command, Result, apply_safely
-from multipaxos.machines.versions.conversions import downgrade_command, upgrade_output
+from multipaxos.machines.versions.conversions import downgrade_command, output_in_newest_format
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.system.memory import READ_FRACTION, memory_limit_bytes
+from multipaxos.system.memory import READ_MEMORY_FRACTION, memory_limit_bytes
 
 MAY_BE_LOCAL = SCANNING_COMMANDS | {pipelines.READ_PIPELINE, pipelines.PRESENT}
 """The reads that a server may have to answer from its own state. PRESENT starts a WATCH."""
-READ_BARRIER: Command = pipelines.pack((), reads=True)
+READ_BARRIER: Command = pipelines.pack_pipeline((), reads=True)
 """
 The read barrier: an empty read, which finds out how far the chain has advanced.
 
@@ -89,7 +89,7 @@ class CostlyReads:
         """The queue of the reads that run without a cost limit."""
         self._unlimited_read_lock = Lock()
         """Serializes reads without a cost limit, because stale reads use other queues."""
-        self._bytes_max = int(READ_FRACTION * memory_limit_bytes())
+        self._bytes_max = int(READ_MEMORY_FRACTION * memory_limit_bytes())
         self._clock = clock
         self._change_log = change_log
         self._scan_orders: dict[int, ScanIndex] = {}
@@ -111,7 +111,7 @@ class CostlyReads:
             command[0] in MAY_BE_LOCAL
             and isinstance(unwrap_machine(self._replica.newest_machine), KeyedMachine)
             and not SCANNING_COMMANDS.isdisjoint(map(itemgetter(0), pipelines.commands_of(command)))
-            and not reports_idle_times(command)
+            and not reports_stream_idle_times(command)
         )
 
     def begin(
@@ -158,13 +158,13 @@ class CostlyReads:
         replica = self._replica
         time = replica.time_to_read_at()
         if limits_cost:
-            machine = for_quick_reads(replica.machine, time)
+            machine = with_read_cost_limit(replica.machine, time)
         else:
             machine = replica.machine.at(time)
         # The cluster may run an older version of the state machine, which has another encoding.
         converted = downgrade_command(machine, command)
         _, result = apply_safely(machine, replica.snapshot.value, converted)
-        return Chosen(link=replica.instance - 1, result=upgrade_output(machine, result))
+        return Chosen(link=replica.instance - 1, result=output_in_newest_format(machine, result))
 
     def read_in_steps(self, command: Command) -> Steps[Chosen]:
         """
@@ -182,7 +182,7 @@ class CostlyReads:
         replica = self._replica
         state = replica.snapshot.value
         link = replica.instance - 1
-        outer_machine = for_quick_reads(replica.machine, replica.time_to_read_at())
+        outer_machine = with_read_cost_limit(replica.machine, replica.time_to_read_at())
         machine = unwrap_machine(outer_machine)
         converted = downgrade_command(outer_machine, command)
         if not isinstance(machine, KeyedMachine):
@@ -211,7 +211,7 @@ class CostlyReads:
             steps = read_incrementally(machine, state, converted, {})
             get_result = yield from in_thread(partial(run_to_completion, steps))
             result = get_result()
-        return Chosen(link=link, result=upgrade_output(machine, result))
+        return Chosen(link=link, result=output_in_newest_format(machine, result))
 
     def _finish_exclusively(self, steps: Steps[Result]) -> Result:
         with self._unlimited_read_lock:

@@ -22,7 +22,7 @@ from multipaxos.chain.links import Chosen, DecidedLink, Link, NewMaster, Update,
 from multipaxos.chain.messages import ChainMessage, Envelope, Forward, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import SHORTCUTS, custom_messages
-from multipaxos.configuration.advice import lost_quorum_advice, with_options
+from multipaxos.configuration.advice import add_options_to_commands, lost_quorum_advice
 from multipaxos.configuration.cluster_key import fingerprints_of
 from multipaxos.configuration.config import Address
 from multipaxos.front_end.role import Role
@@ -551,7 +551,7 @@ class Node:
     def why_not_ready(self) -> str | None:
         """Describe what the server is waiting for; return None if it is ready."""
         if lost := self.connectivity.voters_without_state():
-            return with_options(lost_quorum_advice(lost), {"--config": self.config.path})
+            return add_options_to_commands(lost_quorum_advice(lost), {"--config": self.config.path})
         why_unhealthy = self.connectivity.why_unhealthy()
         return status.why_not_ready(self.replica, why_unhealthy, self.first_peer_positions)
 

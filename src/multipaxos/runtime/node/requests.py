@@ -16,7 +16,7 @@ from multipaxos.loop.reactor import Scheduler, Timeout
 from multipaxos.loop.time_slices import TimeSlicer
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
-from multipaxos.machines.versions.conversions import predates_base64, upgrade_output
+from multipaxos.machines.versions.conversions import output_in_newest_format, predates_base64
 from multipaxos.machines.versions.definitions import NEWEST_VERSION
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.admission import Admission
@@ -202,7 +202,9 @@ class ServerRequests:
         machine = self._replica.machine
         if machine.version < NEWEST_VERSION and isinstance(outcome, Chosen):
             # Convert the older state machine's result to the newest version's format.
-            outcome = Chosen(link=outcome.link, result=upgrade_output(machine, outcome.result))
+            outcome = Chosen(
+                link=outcome.link, result=output_in_newest_format(machine, outcome.result)
+            )
         if self._reads and (read := self._reads.pop(answer.request_id, None)):
             self.admission.finish_read(answer.request_id, read, outcome)
         else:

@@ -25,7 +25,7 @@ from multipaxos.runtime.codec import MalformedDatagramError, decode_link, encode
 from multipaxos.runtime.operations.restore import COPY_SUFFIX, REPLACE_SUFFIX
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.ports import Storage, StorageError
-from multipaxos.runtime.storage.base import SUFFIXES
+from multipaxos.runtime.storage.base import STATE_FILE_SUFFIXES
 from multipaxos.system.files import retry_while_locked, sync_directory
 from multipaxos.system.native import native
 
@@ -57,7 +57,7 @@ def _use_bootstrap_file(
     storage: Storage,
 ) -> None:
     suffixes = {path.suffix for path in options.directory.iterdir()}
-    is_empty = suffixes.isdisjoint(SUFFIXES.values())
+    is_empty = suffixes.isdisjoint(STATE_FILE_SUFFIXES.values())
     has_backup = bool(suffixes & BACKUP_SUFFIXES)
     if is_empty and options.shares_directory and not (has_backup or _is_any_running(options)):
         _write_bootstrap_files(options, empty_replica)

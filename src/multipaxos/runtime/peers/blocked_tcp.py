@@ -25,7 +25,7 @@ blocked.
 
 The wait rules out a peer that has simply died: its datagrams would have stopped by then.
 """
-FORGET_SECONDS = 120.0
+FORGET_FAILURES_AFTER_SECONDS = 120.0
 """
 How many seconds the start of a series of failed connections to a peer is remembered.
 
@@ -67,7 +67,7 @@ class BlockedTcpDetector:
         failing_seconds_min = FAILING_INTERVALS_MIN * self._retransmit_seconds
         if silent_seconds > SILENT_INTERVALS_MAX * self._retransmit_seconds:
             self._failing_since.pop(peer, None)
-        elif failing_seconds > FORGET_SECONDS:
+        elif failing_seconds > FORGET_FAILURES_AFTER_SECONDS:
             self._failing_since[peer] = now
         elif failing_seconds >= failing_seconds_min and peer not in self.peers:
             self.peers.add(peer)

@@ -59,7 +59,11 @@ from multipaxos.runtime.peers.receiving import (
     MessageDroppedError,
     MessageReceiver,
 )
-from multipaxos.runtime.peers.removal_notices import NOTICE_PREFIX, RemovalNotice, verify_notice
+from multipaxos.runtime.peers.removal_notices import (
+    REMOVAL_NOTICE_PREFIX,
+    RemovalNotice,
+    verify_notice,
+)
 from multipaxos.runtime.peers.resolver import SocketAddress, look_up_listen_address
 from multipaxos.runtime.peers.stream_port import StreamPort
 from multipaxos.runtime.peers.stream_sender import QueuedMessage, StreamSender
@@ -349,7 +353,7 @@ class PeerMessenger:
             try:
                 envelopes += self._decode_and_check(message, source, via_tcp=via_tcp)
             except (MessageDroppedError, MalformedDatagramError) as error:
-                if message.startswith(NOTICE_PREFIX):
+                if message.startswith(REMOVAL_NOTICE_PREFIX):
                     self._receive_removal_notice(message, source)
                 else:
                     self._report_error(error, source)

@@ -22,7 +22,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.successor_chains import SuccessorChain, predecessor_of
 from multipaxos.configuration.cluster_key import ClusterKeys
 
-NOTICE_PREFIX = b"MPXB"
+REMOVAL_NOTICE_PREFIX = b"MPXB"
 """The prefix of a notice. No JSON text and no encrypted message starts with these bytes."""
 SIGNATURE_DIGITS = 32
 
@@ -97,7 +97,7 @@ def sign_notice(notice: RemovalNotice, secrets: Iterable[bytes]) -> bytes:
     """Return the message that carries *notice*, with an HMAC for each of the *secrets*."""
     payload = msgspec.json.encode(notice)
     signatures = b" ".join(_signature(payload, secret) for secret in secrets)
-    return NOTICE_PREFIX + signatures + b"\n" + payload
+    return REMOVAL_NOTICE_PREFIX + signatures + b"\n" + payload
 
 
 def verify_notice(message: bytes, keys: ClusterKeys) -> RemovalNotice | None:
@@ -107,7 +107,7 @@ def verify_notice(message: bytes, keys: ClusterKeys) -> RemovalNotice | None:
     No signature is needed if *keys* includes None, which means that unencrypted messages are
     accepted.
     """
-    signatures, _, payload = message.removeprefix(NOTICE_PREFIX).partition(b"\n")
+    signatures, _, payload = message.removeprefix(REMOVAL_NOTICE_PREFIX).partition(b"\n")
     expected = [_signature(payload, key.removal_notice_secret) for key in keys if key is not None]
     is_authentic = any(
         hmac.compare_digest(signature, valid)

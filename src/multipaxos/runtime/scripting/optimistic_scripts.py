@@ -37,13 +37,13 @@ from multipaxos.machines.pipelines import (
     expect,
     expect_value,
     has_cost_limit,
-    pack_conditional,
+    pack_conditional_transaction,
     supports_fingerprints,
 )
 from multipaxos.machines.script_keyspace import ScriptKeyspace
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE, fits_message
-from multipaxos.machines.versions.conversions import upgrade_output
+from multipaxos.machines.versions.conversions import output_in_newest_format
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.requests import InternalClient
 from multipaxos.runtime.scripting.executions import ScriptBatch, ScriptExecution
@@ -224,7 +224,7 @@ class OptimisticScripts:
             return
         conditions = _read_set_conditions(keyspaces)
         writes = [write for keyspace in keyspaces for write in keyspace.writes]
-        transaction = pack_conditional(conditions or (), writes)
+        transaction = pack_conditional_transaction(conditions or (), writes)
         if conditions is None or not fits_message(transaction, DATA_BYTES_MAX):
             self._on_decided(executions, Refused(reason=AbortReason.DATA.refusal))
             return
@@ -311,4 +311,4 @@ def _read_set_conditions(keyspaces: Sequence[ScriptKeyspace]) -> list[Command] |
         # script reads and writes back would count from a later time, and so grow with each call.
         conditions.append((AT_TIME, str(first.time)))
     # Convert the conditions to the format of the newest state machine version.
-    return [upgrade_output(machine, condition) for condition in conditions]
+    return [output_in_newest_format(machine, condition) for condition in conditions]

@@ -59,7 +59,7 @@ from multipaxos.runtime.serving.subscriber_counts import (
     pubsub_reply,
 )
 from multipaxos.runtime.serving.waiters import ServerWaiters
-from multipaxos.system.memory import CLIENTS_FRACTION, memory_limit_bytes
+from multipaxos.system.memory import CLIENTS_MEMORY_FRACTION, memory_limit_bytes
 
 CUT_OFF_SECONDS_MAX = 4.5
 """
@@ -99,7 +99,7 @@ class ServerBackEnd:
             clock=node.reactor,
             audit_log=AuditLog(node.log, machine, node.uid, node.config.audit_file, node.reactor),
             budget=MemoryBudget(
-                int(CLIENTS_FRACTION * memory_limit_bytes()), methodcaller("evict")
+                int(CLIENTS_MEMORY_FRACTION * memory_limit_bytes()), methodcaller("evict")
             ),
             statistics=Statistics(node.log, node.reactor),
             on_served=on_served,

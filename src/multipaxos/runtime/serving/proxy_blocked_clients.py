@@ -41,7 +41,7 @@ class _BlockedClient:
     timeout: Timeout = field(default_factory=Timeout)
 
 
-class ProxyBlockedClients:
+class RemoteBlockedClients:
     """Serves a proxy's :class:`Await` requests: "tell me when it is this blocked client's turn"."""
 
     def __init__(self, back_end: ServerBackEnd, answer: Callable[[int, Outcome], None]) -> None:

@@ -72,7 +72,7 @@ from multipaxos.machines.pipelines import (
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import bytes_of, value_from_bytes
 from multipaxos.runtime.serving.back_end import ServerBackEnd
-from multipaxos.runtime.serving.proxy_blocked_clients import ProxyBlockedClients
+from multipaxos.runtime.serving.proxy_blocked_clients import RemoteBlockedClients
 from multipaxos.runtime.serving.proxy_pubsub import ProxyPubSub
 from multipaxos.runtime.serving.proxy_validation import (
     WATCH_COMMANDS,
@@ -154,7 +154,7 @@ class ProxyConnection:
 
         The shortcut :meth:`serve_directly` is taken only while that state is unchanged.
         """
-        self._blocked_clients = ProxyBlockedClients(back_end, self._answer)
+        self._blocked_clients = RemoteBlockedClients(back_end, self._answer)
         self._pubsub = ProxyPubSub(back_end, request_input, self._answer)
         self._named_clients = port.named_proxy_clients[self] = dict[int, ConnectionState]()
         """Those clients of the proxy that have set a name. CLIENT LIST shows them."""

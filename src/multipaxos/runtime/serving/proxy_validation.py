@@ -29,8 +29,8 @@ from multipaxos.machines.pipelines import (
     PRESENT,
     TRANSACTION,
     UNWRITTEN,
-    pack,
-    pack_conditional,
+    pack_conditional_transaction,
+    pack_pipeline,
     read_for_condition,
     split_request,
 )
@@ -60,11 +60,11 @@ def validate_request(command: Command, config: CommandConfig, rights: Rights) ->
     conditions, forwarded = split_request(command)
     commands = [_validate_command(item, config, rights) for item in forwarded]
     if command[0] != TRANSACTION:
-        return pack(commands, reads=all(map(config.machine.is_read, commands)))
+        return pack_pipeline(commands, reads=all(map(config.machine.is_read, commands)))
     now = wall_milliseconds()
     valid_conditions = [_validate_condition(item, config, rights) for item in conditions]
     timestamped_commands = [config.machine.dated(item, now) for item in commands]
-    return pack_conditional(valid_conditions, timestamped_commands)
+    return pack_conditional_transaction(valid_conditions, timestamped_commands)
 
 
 def validate_script_request(

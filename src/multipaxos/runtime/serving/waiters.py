@@ -39,7 +39,7 @@ from multipaxos.machines.keyspace.databases import database_entries, split_quali
 from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING
 from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.state_machine import Failure
 from multipaxos.runtime.node.node import Node
 
@@ -252,7 +252,7 @@ class ServerWaiters:
             on_read = partial(self._on_last_ids_read, waiter)
             # Ask the state machine whether the command is read-only. An older version of the state
             # machine may not know the command, and then treats it as a write.
-            pipeline = pack(reads, reads=self._server.replica.machine.is_read(reads[0]))
+            pipeline = pack_pipeline(reads, reads=self._server.replica.machine.is_read(reads[0]))
             waiter.pop = self._pops.submit(pipeline, lambda _: None, on_read)
         elif waiter.wake_proxy is None:
             on_popped = partial(self._on_popped, waiter)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import StreamChanges
 from multipaxos.loop.reactor import Scheduler, Timeout
-from multipaxos.machines.json_values import thaw
+from multipaxos.machines.json_values import to_json_value
 from multipaxos.machines.keyspace.cost import ESCAPE_COST
 from multipaxos.machines.keyspace.databases import qualify_key, split_qualified_key
 from multipaxos.machines.texts import is_plain_ascii
@@ -202,7 +202,7 @@ class WatchFeed:
 
         Cache the message if it is short, since thousands of clients may watch the same key.
         """
-        value = resp.as_json(thaw(change.value), accepts_base64=self.watch.accepts_base64)
+        value = resp.as_json(to_json_value(change.value), accepts_base64=self.watch.accepts_base64)
         position = map(resp.integer, change.position)
         unprefixed_key = change.key and split_qualified_key(change.key)[1]
         if self.watch.uses_register_machine and not unprefixed_key:

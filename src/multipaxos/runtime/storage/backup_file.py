@@ -22,7 +22,7 @@ from typing import IO, Any
 import msgspec
 
 from multipaxos.machines import MACHINES
-from multipaxos.machines.json_values import thaw
+from multipaxos.machines.json_values import to_json_value
 from multipaxos.machines.state_machine import State
 from multipaxos.runtime.codec import wire
 from multipaxos.runtime.codec.chunked_json import to_json
@@ -130,7 +130,9 @@ def header_line(header: BackupHeader) -> bytes:
 
 def entry_lines(entries: list[tuple[str | None, State]]) -> bytes:
     """Encode *entries*, one key and value per line."""
-    serializable = [(key, value if type(value) is str else thaw(value)) for key, value in entries]
+    serializable = [
+        (key, value if type(value) is str else to_json_value(value)) for key, value in entries
+    ]
     return b"".join([to_json(entry) + b"\n" for entry in serializable])
 
 

@@ -46,7 +46,7 @@ FORMAT_WITHOUT_QUOTA = 4
 """The format version in which new state files are created. It cannot record a storage quota."""
 FORMAT_WITHOUT_CHARTER = 3
 """The oldest format version that can still be read. It does not record the cluster's members."""
-SUFFIXES = {"log": ".state", "sqlite": ".sqlite3", "json": ".json"}
+STATE_FILE_SUFFIXES = {"log": ".state", "sqlite": ".sqlite3", "json": ".json"}
 """The file suffix of each kind of storage. A new server uses the first kind."""
 
 TEMPORARY_SUFFIX = ".new"
@@ -125,10 +125,10 @@ def build_acceptor_state(
 def detect_storage_kind(directory: Path, uid: str) -> str:
     """Return the kind of storage that holds *uid*'s state in *directory*, or the default kind."""
     # Unlike Path.exists, lexists raises no error. Opening the storage will report any problem.
-    for kind, suffix in SUFFIXES.items():
+    for kind, suffix in STATE_FILE_SUFFIXES.items():
         if os.path.lexists(directory / f"{uid}{suffix}"):
             return kind
-    return next(iter(SUFFIXES))
+    return next(iter(STATE_FILE_SUFFIXES))
 
 
 def is_replayable(save: Save, before: DurableState) -> bool:
@@ -209,7 +209,7 @@ class FileStorage(ABC):
         with suppress(OSError):
             # Make the path absolute, because the program may change its working directory later.
             self.directory = self.directory.absolute()
-        self.path = self.named_path = self.directory / f"{self.uid}{SUFFIXES[self.kind]}"
+        self.path = self.named_path = self.directory / f"{self.uid}{STATE_FILE_SUFFIXES[self.kind]}"
         """
         *named_path* is the state file's path in the state directory.
 
@@ -381,7 +381,7 @@ class FileStorage(ABC):
 
         Raise StorageError if there is a file of a kind that cannot be converted.
         """
-        for kind, suffix in SUFFIXES.items():
+        for kind, suffix in STATE_FILE_SUFFIXES.items():
             other = self.named_path.with_suffix(suffix)
             if kind == self.kind or not self.files.exists(other):
                 continue

@@ -21,7 +21,7 @@ import msgspec
 from immutables import Map
 
 from multipaxos.chain.links import Link, Updates
-from multipaxos.machines.json_values import freeze, is_same, map_values, thaw
+from multipaxos.machines.json_values import freeze, is_same, map_values, to_json_value
 from multipaxos.machines.keyspace.flat_view import StateBuilder, entry_count, flatten_databases
 from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.state_machine import State, StateMachine
@@ -266,7 +266,9 @@ def _build_block(items: Iterator[_Item]) -> _Block:
             entries[key] = value
             size += len(value)
         else:
-            encoded = to_json(thaw(value))  # thaw turns immutable containers into JSON's types.
+            encoded = to_json(
+                to_json_value(value)
+            )  # thaw turns immutable containers into JSON's types.
             entries[key] = msgspec.Raw(encoded)
             size += len(encoded)
         size += len(key)

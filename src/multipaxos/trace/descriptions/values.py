@@ -240,7 +240,7 @@ def join_names(uids: Collection[object]) -> str:
     return join_with_and(names) if names else "nobody"
 
 
-def names_with_have(uids: Collection[str]) -> str:
+def join_names_with_has_or_have(uids: Collection[str]) -> str:
     """Return names in order, as the subject of a sentence: ``A has``, ``A and B have``."""
     verb = "has" if len(uids) == 1 else "have"
     return f"{join_names(sorted(uids))} {verb}"

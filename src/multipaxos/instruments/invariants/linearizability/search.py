@@ -183,7 +183,7 @@ class _Search:
             if dead_end is None or length_max is None or length_max >= len(self.indeterminate):
                 return dead_end
         # Unreachable, because the last of the INSERTION_LENGTH_LIMITS ("detours") is None.
-        raise AssertionError("the last of the DETOURS is no limit")
+        raise AssertionError("the last of the INSERTION_LENGTH_LIMITS is no limit")
 
     def _run(self, length_max: int | None) -> DeadEnd | None:
         """Return None if there is a linearization with insertions up to *length_max*."""

@@ -17,7 +17,7 @@ from multipaxos.trace.descriptions.values import (
     describe_value,
     format_proposal,
     join_names,
-    names_with_have,
+    join_names_with_has_or_have,
     truncate,
 )
 
@@ -148,9 +148,7 @@ def _describe_overlap(
         outcome = "a quorum, so it was chosen"
     else:
         outcome = "no quorum, so it was not chosen yet"
-    paragraph = (
-        f"{names_with_have(prior.acceptors)} accepted {prior_id} with {prior.value}: {outcome}."
-    )
+    paragraph = f"{join_names_with_has_or_have(prior.acceptors)} accepted {prior_id} with {prior.value}: {outcome}."
     if common_acceptors:
         verb = "is" if len(common_acceptors) == 1 else "are"
         return (

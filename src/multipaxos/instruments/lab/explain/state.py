@@ -9,7 +9,7 @@ from multipaxos.instruments.lab.explain.ballots import Ballot, Ballots, parse_pr
 from multipaxos.instruments.lab.explain.bug_rules import active_bug
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.descriptions.values import NO_PROPOSAL
-from multipaxos.trace.plain import master_in
+from multipaxos.trace.plain import master_elected_by
 from multipaxos.trace.quorums import QuorumsByLink
 
 LINKS_KEPT = 4
@@ -174,7 +174,9 @@ class ClusterState:
         self.settings: Mapping[str, Any] = next(
             (candidate for candidate in settings if isinstance(candidate, Mapping)), {}
         )
-        self.is_timed = {header["clock"] for header in headers}.isdisjoint(LOGICAL_CLOCKS)
+        self.has_times_in_seconds = {header["clock"] for header in headers}.isdisjoint(
+            LOGICAL_CLOCKS
+        )
         self.servers: dict[str, ServerState] = {}
         self.ballots = Ballots()
         self.last_proposed_ballot: Ballot | None = None
@@ -235,7 +237,7 @@ class ClusterState:
 
     def record_election(self, link: int, value: Any) -> None:
         """Record the new master, if the *value* decided in *link* is an election."""
-        if master := master_in(value):
+        if master := master_elected_by(value):
             self.masters_by_link[link] = master
             if len(self.masters_by_link) > MASTERS_KEPT:
                 del self.masters_by_link[min(self.masters_by_link)]

@@ -18,7 +18,7 @@ from multipaxos.instruments.lab.explain.state import (
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.descriptions.events import Fields
 from multipaxos.trace.descriptions.values import NO_PROPOSAL
-from multipaxos.trace.plain import master_in, voters_in
+from multipaxos.trace.plain import master_elected_by, voters_in
 
 
 def apply_event(cluster: ClusterState, event: TraceEvent, event_index: int) -> None:
@@ -66,7 +66,7 @@ def _apply_progress_event(cluster: ClusterState, server: ServerState, event: Tra
         case "resolved" | "learned":  # It has counted a quorum itself, or was told by a peer.
             server.advance_to(fields["instance"] + 1)
             cluster.record_election(fields["instance"], fields["link"])
-            server.master = master_in(fields["link"]) or server.master
+            server.master = master_elected_by(fields["link"]) or server.master
         case "caught up":
             server.advance_to(fields["instance"])
         case "saved":

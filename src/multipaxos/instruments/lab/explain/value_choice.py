@@ -17,7 +17,7 @@ from multipaxos.trace.descriptions.values import (
     format_name,
     format_proposal,
     join_names,
-    names_with_have,
+    join_names_with_has_or_have,
 )
 
 FREE_CHOICE = "free"
@@ -87,7 +87,7 @@ def _explain_free_choice(cluster: ClusterState, ballot: Ballot) -> str:
                 return (
                     f"{_describe_promises(cluster, ballot)} None of them reports an acceptance, so "
                     f"{proposer} believes it is free, and {request_clause}. In fact "
-                    f"{names_with_have(silent_acceptors)} accepted "
+                    f"{join_names_with_has_or_have(silent_acceptors)} accepted "
                     f"{describe_acceptance(lower_ballot.proposal_id, lower_ballot.value)}."
                 )
     return (
@@ -138,7 +138,7 @@ def _describe_promises(cluster: ClusterState, ballot: Ballot) -> str:
     proposal = format_proposal(ballot.proposal_id)
     count = len(ballot.promises)
     voter_count = len(cluster.quorums.for_link(ballot.link).acceptors)
-    subject = names_with_have(ballot.promises) if count else "Nobody has"
+    subject = join_names_with_has_or_have(ballot.promises) if count else "Nobody has"
     self_clause = ""
     if ballot.proposer in ballot.promises:
         self_clause = f" ({proposer} itself is one of them)"

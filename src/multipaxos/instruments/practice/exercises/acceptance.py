@@ -10,7 +10,14 @@ from collections.abc import Iterator
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, AcceptorState, Nack, PaxosInstance
-from multipaxos.instruments.practice.acceptors import A2, B2, C3, HOLDS_X, acceptor_case, requests
+from multipaxos.instruments.practice.acceptors import (
+    A2,
+    B2,
+    C3,
+    HOLDS_X,
+    acceptor_case,
+    requests,
+)
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders
 from multipaxos.instruments.practice.solution import Solution
 

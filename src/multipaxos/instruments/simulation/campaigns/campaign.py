@@ -25,7 +25,7 @@ from typing import Any, Final, TypeAlias
 from typing_extensions import override
 
 from composable_paxos import PeerID
-from multipaxos.composition import MASTER_ONLY
+from multipaxos.composition import MASTER_ONLY_STRATEGIES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.guided_search import GuidedSearch, generation_of
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
@@ -408,7 +408,8 @@ class CampaignPlan:
             if combination.servers >= COVERAGE_CHECK_SERVERS_MIN
         ]
         has_leases = any(
-            combination.has_master_with(*MASTER_ONLY) for combination in large_combinations
+            combination.has_master_with(*MASTER_ONLY_STRATEGIES)
+            for combination in large_combinations
         )
         has_forwarding = any(
             combination.has_master_with("forwarding", "master")

@@ -20,8 +20,8 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import (
     INDISPENSABLE,
-    MASTER_ONLY,
-    NOT_PLAIN,
+    MASTER_ONLY_STRATEGIES,
+    NON_TEXTBOOK_STRATEGIES,
     dependencies_of,
     remaining_strategies,
     with_quorums,
@@ -423,9 +423,11 @@ def _random_missing_strategies(
     optional = [name for name in strategies if name not in (*INDISPENSABLE, *LIVENESS_STRATEGIES)]
     missing = {name for name in optional if source.happens(name, probability)}
     if is_unoptimized:
-        missing.update(name for name in NOT_PLAIN if name in strategies)  # Not textbook Paxos.
+        missing.update(
+            name for name in NON_TEXTBOOK_STRATEGIES if name in strategies
+        )  # Not textbook Paxos.
     if source.happens("--elect-master", probability / 2):
-        missing.update(name for name in MASTER_ONLY if name in strategies)
+        missing.update(name for name in MASTER_ONLY_STRATEGIES if name in strategies)
     # The last loop below puts back every strategy that a remaining strategy needs. "heartbeats" and
     # "pipelining" need "master", so "master" would nearly always be put back. To avoid that, first
     # drop each of those two if a strategy that it needs is missing.

@@ -25,7 +25,7 @@ from multipaxos.client.mapping import ReplicatedDict
 from multipaxos.client.methods import AsyncMethods
 from multipaxos.instruments.simulation.recipes.checker import ATOMICITY, RecipeChecker
 from multipaxos.instruments.simulation.recipes.programs import ClientProgram, Task, TaskSignal
-from multipaxos.machines.pipelines import BATCH_SUBCOMMAND, pack
+from multipaxos.machines.pipelines import BATCH_SUBCOMMAND, pack_pipeline
 
 BANK_PREFIX = "bank/"
 RECEIPTS_PREFIX = f"{BANK_PREFIX}receipts/"
@@ -106,7 +106,7 @@ class SimulatedStore(AsyncMethods):
             # A batch is a JSON list of reads. These servers lack the Redis protocol layer, which
             # packs such a list into one pipeline command.
             commands = [tuple(batched) for batched in json.loads(arguments[2])]
-            arguments = pack(commands, reads=True)
+            arguments = pack_pipeline(commands, reads=True)
         return await self.program.execute(*arguments, timeout_seconds=timeout_seconds or inf)
 
     @override

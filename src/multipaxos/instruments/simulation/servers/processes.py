@@ -18,7 +18,7 @@ from typing_extensions import override
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer, Outbox
 from multipaxos.chain.links import Outcome, RequestID
-from multipaxos.chain.messages import SHARED_MESSAGES, Envelope, WhereAreYou
+from multipaxos.chain.messages import CORE_MESSAGES, Envelope, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable
@@ -185,7 +185,7 @@ class Processes(ClusterAssembly):
         # WhereAreYou only asks for a peer's position, so it is harmless after a disk rollback.
         if rollback and not rollback.is_detected and type(envelope.message) is not WhereAreYou:
             rollback.has_run_undetected = True
-        if type(envelope.message) not in SHARED_MESSAGES:  # An optional feature's own message.
+        if type(envelope.message) not in CORE_MESSAGES:  # An optional feature's own message.
             check_sendable(self.servers[envelope.sender].replica, envelope.message)
         if self.audit is not None:
             self.audit.check_message(envelope)

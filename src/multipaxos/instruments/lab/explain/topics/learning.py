@@ -258,7 +258,7 @@ def _describe_earlier_choice(context: EventContext, link: int) -> str:
             f" But {describe_value(conflicting.value)} is chosen for it, too: two servers may "
             "disagree now."
         )
-    if not context.cluster.is_timed:
+    if not context.cluster.has_times_in_seconds:
         return " It was chosen before."
     chosen_event = context.causes.events[chosen[0].place]
     elapsed_seconds = context.event.seconds - chosen_event.seconds

@@ -16,7 +16,7 @@ from multipaxos.instruments.lab.explain.bug_rules import RULE_BROKEN_MARKER
 from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.trace.descriptions.values import format_duration, format_name, request_name
-from multipaxos.trace.plain import master_in
+from multipaxos.trace.plain import master_elected_by
 
 RECENT_CHOICES = 64
 """The number of recently chosen values to search for a bid."""
@@ -119,7 +119,7 @@ def why_lease_began(context: EventContext) -> RuleExplanation:
     since = context.fields["from"]
     until = context.fields["until"]
     age_clause = remaining_clause = ""
-    if context.cluster.is_timed:  # The trace counts seconds, not logical steps.
+    if context.cluster.has_times_in_seconds:  # The trace counts seconds, not logical steps.
         age_clause = f", {format_duration(max(0.0, context.event.seconds - since))} ago"
         remaining_clause = f", so {format_duration(until - context.event.seconds)} are left"
     message = context.trigger_message
@@ -137,7 +137,7 @@ def why_lease_began(context: EventContext) -> RuleExplanation:
 
 
 def _describe_lease_overlap(context: EventContext) -> str:
-    if not (context.cluster.has_complete_trace and context.cluster.is_timed):
+    if not (context.cluster.has_complete_trace and context.cluster.has_times_in_seconds):
         return ""
     for other in context.cluster.servers.values():
         if other.lease is not None and other.uid != context.event.server:
@@ -155,7 +155,7 @@ def _describe_drift_margin(context: EventContext, seconds: float) -> str:
     requested_seconds = [
         choice.value["lease_seconds"]
         for choice in context.cluster.choices[-RECENT_CHOICES:]
-        if master_in(choice.value) == context.event.server
+        if master_elected_by(choice.value) == context.event.server
     ]
     if not requested_seconds or not seconds < requested_seconds[-1]:
         return ""
@@ -196,7 +196,9 @@ def why_foreign_lease(context: EventContext) -> RuleExplanation:
             f"restarts and does not know how long ago it learned that the chain names {master} "
             "as master"
         )
-    elif message is not None and message["type"] == "Accept" and master_in(message["value"]):
+    elif (
+        message is not None and message["type"] == "Accept" and master_elected_by(message["value"])
+    ):
         occasion = f"accepts that {master} stays master, which may be chosen now"
     elif message is not None and message["type"] == "RenewLease":
         occasion = f"grants that {master} stays master, without a link"

@@ -217,7 +217,7 @@ def why_resumed(context: EventContext) -> RuleExplanation:
     """Explain what follows a pause."""
     lease = context.server.lease
     lease_note = ""
-    if lease is not None and context.cluster.is_timed:
+    if lease is not None and context.cluster.has_times_in_seconds:
         has_expired = context.event.seconds >= lease["until"]
         if has_expired:
             lease_note = (

@@ -34,7 +34,7 @@ from multipaxos.trace.descriptions.values import (
     format_name,
     format_proposal,
     join_names,
-    names_with_have,
+    join_names_with_has_or_have,
     pluralize,
 )
 
@@ -303,7 +303,7 @@ def why_promise_arrived(context: EventContext) -> RuleExplanation | None:
         )
     return "count-promise", (
         f"{acceptor} promises {proposal} and reports that it has accepted {reports}. "
-        f"{names_with_have(promised)} promised {proposal}: {quorum_note}."
+        f"{join_names_with_has_or_have(promised)} promised {proposal}: {quorum_note}."
     )
 
 
@@ -347,7 +347,7 @@ def why_accepted_arrived(context: EventContext) -> RuleExplanation:
             f"whether {proposal} is chosen."
         )
     return "count-acceptance", (
-        f"As far as {context.server_name} knows, {names_with_have(accepted)} accepted {proposal}. "
+        f"As far as {context.server_name} knows, {join_names_with_has_or_have(accepted)} accepted {proposal}. "
         f"{quorum_note}"
     )
 

@@ -26,7 +26,7 @@ from multipaxos.trace.descriptions.values import (
     format_name,
     format_proposal,
     join_names,
-    names_with_have,
+    join_names_with_has_or_have,
 )
 
 _ACCEPTOR = "composable_paxos.paxos:Acceptor"
@@ -333,7 +333,7 @@ def _describe_vote_count(context: EventContext, link: int, proposal_id: str) -> 
             f"But it has no vote on link {link}: {_describe_voters(context)} there. "
             f"{RULE_BROKEN_MARKER}"
         )
-    count_clause = f"{names_with_have(accepted)} accepted it now"
+    count_clause = f"{join_names_with_has_or_have(accepted)} accepted it now"
     if not context.quorums.have_accepted(accepted):
         return (
             f"{count_clause}; a quorum is {context.format_accept_quorum()}, so it is not chosen "
@@ -388,7 +388,7 @@ def why_refused_lease(context: EventContext) -> RuleExplanation:
     """Explain why other proposers get no vote during a master's lease."""
     respected_lease = context.server.respected_lease
     remaining_clause = ""
-    if respected_lease is not None and context.cluster.is_timed:
+    if respected_lease is not None and context.cluster.has_times_in_seconds:
         remaining_clause = (
             f", for another {max(0.0, respected_lease['until'] - context.event.seconds):.2f} s"
         )

@@ -20,7 +20,7 @@ from multipaxos.instruments.simulation.redis.checker.history import History, His
 from multipaxos.instruments.simulation.redis.record import RecordedCall
 from multipaxos.machines.keyspace.databases import append_database
 from multipaxos.machines.texts import bytes_of
-from multipaxos.machines.versions.conversions import upgrade_output
+from multipaxos.machines.versions.conversions import output_in_newest_format
 
 Strings = dict[bytes, bytes]
 """The keys that hold strings, with their values."""
@@ -81,7 +81,9 @@ class ChangeFeedChecker:
             str(key): point.execute(append_database(("GET", str(key)), database))[1] for key in keys
         }
         return {
-            bytes_of(upgrade_output(machine, key)): bytes_of(upgrade_output(machine, value))
+            bytes_of(output_in_newest_format(machine, key)): bytes_of(
+                output_in_newest_format(machine, value)
+            )
             for key, value in values.items()
             if isinstance(value, str)
         }

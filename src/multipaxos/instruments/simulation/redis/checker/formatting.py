@@ -11,7 +11,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.redis.record import RecordedCall
 from multipaxos.instruments.simulation.redis.replies import TypedReply
 from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
-from multipaxos.instruments.simulation.workloads.redis.scripts import BY_SOURCE_OR_DIGEST
+from multipaxos.instruments.simulation.workloads.redis.scripts import SCRIPTS_BY_SOURCE_OR_DIGEST
 
 ARGUMENT_BYTES_MAX = 24
 CHARACTERS_MAX = 400
@@ -74,7 +74,7 @@ def _format_reply(reply: Any) -> str:
 
 
 def _format_argument(argument: bytes) -> str:
-    if argument in BY_SOURCE_OR_DIGEST:
+    if argument in SCRIPTS_BY_SOURCE_OR_DIGEST:
         return "script"
     text = repr(argument[:ARGUMENT_BYTES_MAX])[2:-1]  # Strip the b and the quotes.
     if len(argument) > ARGUMENT_BYTES_MAX:

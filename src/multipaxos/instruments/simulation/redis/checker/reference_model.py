@@ -23,7 +23,7 @@ from multipaxos.instruments.simulation.redis.record import RecordedCall, Route
 from multipaxos.instruments.simulation.redis.replies import TypedReply, parse_reply
 from multipaxos.instruments.simulation.workloads.redis import scripts
 from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
-from multipaxos.machines.commands.stream_info import reports_idle_times
+from multipaxos.machines.commands.stream_info import reports_stream_idle_times
 from multipaxos.machines.commands.waits import BlockingWait, parse_wait
 from multipaxos.machines.keyed_machine import COMMANDS, KeyedMachine
 from multipaxos.machines.keyspace.entries import SECOND
@@ -66,7 +66,7 @@ class ReferenceModel:
 
     def __init__(
         self,
-        rules: CommandConfig,
+        command_config: CommandConfig,
         wall_clocks: Sequence[int],
         users: Users,
         *,
@@ -79,7 +79,7 @@ class ReferenceModel:
         *has_default_page_size* is true if the servers store collections in tree nodes of the
         default size.
         """
-        self.rules = rules
+        self.command_config = command_config
         self._wall_clocks = wall_clocks
         self.unpredictable_commands: tuple[str, ...] = PUBLISH_COMMANDS
         """The commands for which the model can predict only the type of the reply."""
@@ -112,7 +112,9 @@ class ReferenceModel:
         if (arguments, database) not in self._parsed:
             command: Command | Failure
             try:
-                command = parse_data_command(arguments[0], arguments[1:], self.rules, database)
+                command = parse_data_command(
+                    arguments[0], arguments[1:], self.command_config, database
+                )
             except InvalidCommandError as error:
                 command = Failure(str(error))
             self._parsed[arguments, database] = command
@@ -121,7 +123,7 @@ class ReferenceModel:
     def blocking_wait(self, call: RecordedCall) -> BlockingWait | None:
         """Return what *call* waits for; None unless it is a single, valid command that blocks."""
         arguments = call.requests[0]
-        if arguments[0].decode() not in self.rules.blocking_commands:
+        if arguments[0].decode() not in self.command_config.blocking_commands:
             return None
         command = self.parse(arguments, call.connection.route.database)
         return None if isinstance(command, Failure) else parse_wait(command)
@@ -178,7 +180,7 @@ class _Execution:
     def _permission_error(self, command: Command) -> Exception | None:
         """Return a NOPERM error if the client's user may not run *command*, and otherwise None."""
         permissions = self.model.permissions.get(self._route.user)
-        if permissions and permissions.refusal(command, self.model.rules.machine):
+        if permissions and permissions.refusal(command, self.model.command_config.machine):
             return Exception("NOPERM")
         return None
 
@@ -196,7 +198,7 @@ class _Execution:
             case (b"ECHO", message):
                 return message
             case (b"SCRIPT", b"LOAD", source):
-                return scripts.BY_SOURCE_OR_DIGEST[source].digest
+                return scripts.SCRIPTS_BY_SOURCE_OR_DIGEST[source].digest
             case (b"MULTIPAXOS", b"PROPOSE", _client, _sequence, _since, *command):
                 # Our own client wraps each command in this way, so that retries are deduplicated.
                 return self._run_command(tuple(command), resp=2, generic_types=True)
@@ -235,7 +237,7 @@ class _Execution:
             else:
                 reply = self._run_command(arguments, resp=2)
             names.append(name)
-            if isinstance(reply, Exception) and scripts.BY_SOURCE_OR_DIGEST[call[1]].raises:
+            if isinstance(reply, Exception) and scripts.SCRIPTS_BY_SOURCE_OR_DIGEST[call[1]].raises:
                 return Exception(f"ERR in {' '.join(names)}.")
             is_string = isinstance(reply, bytes)
             if is_string:
@@ -258,7 +260,7 @@ class _Execution:
 
         If *generic_types*, the reply lacks the types that are special to the command, such as maps.
         """
-        config = self.model.rules
+        config = self.model.command_config
         without_time = self.model.parse(arguments, self._route.database)
         if isinstance(without_time, Failure):
             return parse_reply(Encoding(resp).result(without_time))
@@ -310,7 +312,7 @@ class _Execution:
             # A read of a stream's idle times goes through the log, and sees exactly the time
             # recorded there. The master answers other reads using its own clock, which may be ahead
             # of that time. So for those reads, allow times up to ``latest``.
-            return [] if reports_idle_times(read) else [latest]
+            return [] if reports_stream_idle_times(read) else [latest]
         if supports_script_effects(machine):
             # A script sees exactly the time of its log entry.
             return []

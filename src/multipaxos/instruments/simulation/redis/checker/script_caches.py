@@ -14,7 +14,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.redis.checker.allowed_errors import AllowedErrors
 from multipaxos.instruments.simulation.redis.checker.formatting import describe_outcome
 from multipaxos.instruments.simulation.redis.record import RecordedCall
-from multipaxos.instruments.simulation.workloads.redis.scripts import BY_SOURCE_OR_DIGEST
+from multipaxos.instruments.simulation.workloads.redis.scripts import SCRIPTS_BY_SOURCE_OR_DIGEST
 
 
 def check_script_caches(calls: Sequence[RecordedCall], allowed_errors: AllowedErrors) -> None:
@@ -25,7 +25,7 @@ def check_script_caches(calls: Sequence[RecordedCall], allowed_errors: AllowedEr
     for call in calls:
         match call.requests[0], call.replies:
             case ((b"EVAL", source, *_), [list()]) | ((b"SCRIPT", b"LOAD", source), [bytes()]):
-                loading_calls[BY_SOURCE_OR_DIGEST[source].digest].append(call)
+                loading_calls[SCRIPTS_BY_SOURCE_OR_DIGEST[source].digest].append(call)
             case (b"EVALSHA" | b"EVALSHA_RO", digest, *_), [reply] if "NOSCRIPT" in str(reply):
                 for earlier in loading_calls[digest]:
                     if _has_cached(earlier, call, allowed_errors):

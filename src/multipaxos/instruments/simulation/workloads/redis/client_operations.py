@@ -476,7 +476,7 @@ class _OperationGenerator(RedisCommandGenerator):
 
     def _maybe_with_script_load(self, call: RawCommand) -> list[list[RawCommand]]:
         """Return *call* as a group of one request. One time in ten, put SCRIPT LOAD before it."""
-        load = b"SCRIPT", b"LOAD", scripts.BY_SOURCE_OR_DIGEST[call[1]].source
+        load = b"SCRIPT", b"LOAD", scripts.SCRIPTS_BY_SOURCE_OR_DIGEST[call[1]].source
         return [[load], [call]] if self.rng.random() < 0.1 else [[call]]
 
     def _script(self, evalsha_probability: float = 0.5) -> RawCommand:

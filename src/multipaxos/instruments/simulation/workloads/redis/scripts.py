@@ -83,7 +83,7 @@ SCRIPTS = (
 )
 LONG_RUNNING_SCRIPT = _build_script(prelude=b"-- This takes long.")
 """A script that simulated servers take very long to run."""
-BY_SOURCE_OR_DIGEST = {
+SCRIPTS_BY_SOURCE_OR_DIGEST = {
     name: script
     for script in (*SCRIPTS, LONG_RUNNING_SCRIPT)
     for name in (script.source, script.digest)

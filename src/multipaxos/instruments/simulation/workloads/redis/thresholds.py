@@ -66,7 +66,7 @@ THRESHOLDS: Mapping[str, tuple[float, ...]] = {
     SCRIPT_CACHE_LIMIT: (1000, 2000),
     "front_end.commands.script_protocol.REPLY_CHUNK_BYTES": (8, 100),
     "runtime.serving.backups.CHUNK_CHARACTERS": (100,),
-    "front_end.port.memory_budget.UNCOUNTED_BYTES": (10,),
+    "front_end.port.memory_budget.CLIENT_MEMORY_ALLOWANCE_BYTES": (10,),
     "front_end.port.memory_budget.SHARED_CHARACTERS_MIN": (10,),
     "front_end.port.channels.TIME_SLICE_NS": (0,),
     "front_end.port.connection.UNPIPELINED_BEFORE_HAND_OFF": (1, 1, 2),

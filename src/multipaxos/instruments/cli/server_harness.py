@@ -22,7 +22,7 @@ import click
 from rich.console import Console
 from rich.text import Text
 
-from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.configuration.config import Address, Config, ServerConfig, format_server_tables
 from multipaxos.system.platforms import HANGUP_SIGNALS, IS_WINDOWS
 
@@ -186,7 +186,7 @@ class ServerProcess:
         self._recent_lines.append(line)
 
 
-class ServerStartError(CommandFailedError):
+class ServerStartError(CliFailureError):
     """A server exited, or hung, before it was ready."""
 
 
