@@ -4,10 +4,10 @@ Runs Redis applications, such as job queues, against real servers. The module ha
 The first is a process supervisor, :class:`Processes`. It starts any program under a name, writes
 its output to a log file, and kills it with its children on request or at the end.
 
-The second is a cluster for Redis clients, :class:`RedisCompatibleCluster`. Clients can reach it in three ways:
-directly, finding the master with Sentinel commands; through a proxy; or through a keeper, which
-supervises a real Valkey and replicates its writes. Proxies and keepers run under the process
-supervisor.
+The second is a cluster for Redis clients, :class:`RedisCompatibleCluster`. Clients can reach it in
+three ways: directly, finding the master with Sentinel commands; through a proxy; or through a
+keeper, which supervises a real Valkey and replicates its writes. Proxies and keepers run under the
+process supervisor.
 """
 
 import os

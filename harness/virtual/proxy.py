@@ -75,8 +75,8 @@ class ProxyHarness:
     """
     A proxy, its log, and its connections to the servers.
 
-    Servers in ``dead`` refuse connections, servers in ``frozen`` read nothing, and replies from
-    servers in ``cannot_send`` are lost.
+    Servers in ``down_servers`` refuse connections, servers in ``frozen`` read nothing, and replies
+    from servers in ``cannot_send`` are lost.
     """
 
     def __init__(

@@ -10,7 +10,6 @@ from multipaxos.runtime.scripting.executor import Executor
 from multipaxos.runtime.scripting.threads import THREADS_MAX, ScriptThreads
 
 SLOW_SCRIPT_MARKER = b"-- slow"
-"""A script that contains this is slow."""
 
 _executor = cache(Executor)
 

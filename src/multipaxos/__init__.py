@@ -86,7 +86,7 @@ __all__ = [
     "redis_url",
 ]
 
-install_module_aliases()  # Installs an import hook, so that modules' former names keep working.
+install_module_aliases()
 
 _DEFINING_MODULES = dict.fromkeys(__all__, "multipaxos.client") | {
     "BlockingReplicatedValue": "multipaxos.embedding",

@@ -104,7 +104,7 @@ NOT_EXPLORED = _names_where(lambda strategy: not strategy.is_explored)
 NON_TEXTBOOK_STRATEGIES = _names_where(lambda strategy: not strategy.is_plain)
 """Strategies that a plain server omits: it has only textbook Paxos and what safety needs."""
 SHORTCUTS = "shortcuts"
-"""Shorthand for NOT_PLAIN in a list of strategies to leave out."""
+"""Shorthand for NON_TEXTBOOK_STRATEGIES in a list of strategies to leave out."""
 
 REMOVED_STRATEGIES = ("early", "abstention", "vouching")
 """Removed strategies, whose names are still accepted, and have no effect."""

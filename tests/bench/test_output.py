@@ -1,8 +1,7 @@
 """
 Tests the tables, result files and plots of ``multipaxos bench``, the load generator.
 
-``measurement`` builds a sample result of two slices (tenths of a second), and ``observation``
-builds the servers' resource usage.
+``measurement`` builds a sample result of two slices (tenths of a second).
 """
 
 import csv

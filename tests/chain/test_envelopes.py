@@ -152,7 +152,7 @@ def test_a_position_request_and_its_reply_pass_every_check(
     ],
 )
 def test_the_base_class_ignores_messages_for_strategies(message: ChainMessage) -> None:
-    """SHARED_MESSAGES are the message types that the base class knows."""
+    """CORE_MESSAGES are the message types that the base class knows."""
     assert ManualReplica().receive(message) == Outbox()
 
 

@@ -5,8 +5,7 @@ Workers must write before they can delete, so they may use the reserve, while pr
 Version 7 of the state machine classifies requests itself. In later versions, the receiving server
 does so in a dry run, and injects the allowed bytes into the request as an argument.
 
-``pack`` builds a pipeline, ``pack_conditional_transaction`` builds a transaction, and a snapshot's ``tally``
-returns the state with its size.
+A snapshot's ``tally`` returns the state with its size.
 """
 
 import pickle

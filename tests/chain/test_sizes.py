@@ -1,8 +1,8 @@
 """
 Tests the size limits on results and values, which must fit into a message.
 
-``pack`` builds a pipeline. A session keeps a client's last result for retries. The charter is the
-replicated cluster configuration.
+A session keeps a client's last result for retries. The charter is the replicated cluster
+configuration.
 """
 
 import json

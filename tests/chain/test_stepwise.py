@@ -10,7 +10,6 @@ from multipaxos.machines.version_gates import SinceVersion
 def test_only_a_marked_transaction_of_a_new_enough_machine_shows_its_steps() -> None:
     """In an older version, all releases must number the changes in the same way."""
     writes = [("SET", "k", "1"), ("SET", "k", "2")]
-    # pack_conditional builds a transaction from its preconditions and its commands.
     marked = pack_conditional_transaction((), mark_stepwise(writes))
     plain = pack_conditional_transaction((), writes)
     unmet_precondition = ("WATCHED", "k", "0")

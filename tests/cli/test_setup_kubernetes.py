@@ -2,8 +2,7 @@
 Tests that the manifests of ``multipaxos setup --kubernetes`` match each other and the program.
 
 The command writes them into a deployment folder, here ``main``, for the namespace ``store``.
-``assert_valid_command_line`` asserts that a command line is valid. ``hold_version`` keeps the cluster from
-switching to a newer state machine version by itself.
+``hold_version`` keeps the cluster from switching to a newer state machine version by itself.
 """
 
 import re

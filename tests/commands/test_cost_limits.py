@@ -3,8 +3,8 @@ Tests the cost limit, which applies only to writes, and the memory limits of all
 
 A command's cost is a deterministic estimate of its running time. Reads above ``QUICK_COST_MAX``
 must not block the event loop. A workload template is a command line in which ``N`` stands for the
-collection size. ``pack_conditional_transaction`` builds a transaction. ``Cluster`` runs servers in virtual
-time, and a client's ``ask`` sends a command and returns the reply.
+collection size. ``Cluster`` runs servers in virtual time, and a client's ``ask`` sends a command
+and returns the reply.
 """
 
 import tracemalloc

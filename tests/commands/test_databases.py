@@ -4,8 +4,8 @@ Redis databases 0 to 15: selection, scripts, expiry, the quota, upgrades and sto
 ``Dictionary`` is the state machine that executes Redis commands. It has had several databases since
 version 7. Pages are the nodes of the tree that stores a collection.
 
-``restart_with_settings`` presets the cluster's state and replicated settings. ``TIE``, ``MFILL`` and ``MPTTL``
-are our own commands; ``TIE key lease value`` makes a key with that value expire with another key.
+``TIE``, ``MFILL`` and ``MPTTL`` are our own commands; ``TIE key lease value`` makes a key with that
+value expire with another key.
 """
 
 from random import Random
@@ -67,7 +67,6 @@ def send_pipeline(client: Client, commands: str) -> list[Any]:
 
 
 def wait_for_converged_state(cluster: Cluster) -> Any:
-    """Return the state, once all servers have it."""
     cluster.run(1)
     first, *others = (server.replica.snapshot for server in cluster.servers.values())
     assert all(

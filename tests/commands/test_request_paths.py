@@ -8,8 +8,7 @@ random from their declarations, which are checked too.
 ``Dictionary`` is the state machine that executes Redis commands. ``Register`` is the variant that
 also has a value without a key. ``dated`` adds the time of day to a command, and ``tally()`` returns
 a snapshot's state with its tracked size. An entry is a string, or a tuple of the string and its
-expiry. An ``ATTACHED`` entry carries a lease key or a version stamp instead, and ``HIDDEN_ENTRY_EXPIRY``
-marks internal entries.
+expiry. An ``ATTACHED`` entry carries a lease key or a version stamp instead.
 """
 
 import time

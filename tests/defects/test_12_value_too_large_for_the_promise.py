@@ -3,7 +3,7 @@ Defect 12 of the original: a value that fit an Accept, but not a Promise, stalle
 
 "The original" is the example program of "Understanding Paxos", on which this project is based.
 ``Founding`` is link 0, which lists the initial members. An ``Update`` is a client's request,
-``bid`` identifies an election, and ``envelope_from_a`` wraps a message in an envelope from server A.
+and ``bid`` identifies an election.
 """
 
 from typing import Any

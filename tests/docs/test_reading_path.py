@@ -1,8 +1,7 @@
 """
 docs/reading-the-code.md lists the functions that one write really calls.
 
-A Stage is a simulated cluster driven by script commands. NOT_PLAIN names the server's optional
-mixins, without which it runs textbook Paxos.
+A Stage is a simulated cluster driven by script commands.
 """
 
 import cProfile

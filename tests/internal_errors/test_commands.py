@@ -5,9 +5,8 @@ The exception is injected into each command in turn, and sent through each reque
 a transaction, a script and so on. The fixture *internal_errors* collects the exceptions that
 servers caught, and fails a test that leaves any in it.
 
-``pack`` combines commands into one request, ``dated`` adds the time of day to a command, and
-``tally`` returns a state with its size. A Charter holds the members and the replicated settings
-(Rules).
+``dated`` adds the time of day to a command, and ``tally`` returns a state with its size. A Charter
+holds the members and the replicated settings (Rules).
 """
 
 from collections.abc import Callable, Iterator, Sequence

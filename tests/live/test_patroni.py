@@ -45,7 +45,10 @@ failover.main()
 
 def test_postgresql_fails_over_and_loses_no_committed_row() -> None:
     # Make the subprocess pick its ports from the same range as this test process.
-    program = f"from multipaxos.instruments.cli import server_harness; server_harness.PORTS = {server_harness.PORTS}"
+    program = (
+        "from multipaxos.instruments.cli import server_harness; "
+        f"server_harness.PORTS = {server_harness.PORTS}"
+    )
     result = subprocess.run(
         [sys.executable, "-c", program + FAILOVER_PROGRAM],
         cwd=TOOLS,

@@ -1,8 +1,7 @@
 """
 The Containerfile, the Compose files and their cluster configuration are valid and consistent.
 
-``assert_valid_command_line`` checks a command line against the CLI's options. ``all_blocks`` returns the
-manual's code blocks. No container engine is needed.
+``all_blocks`` returns the manual's code blocks. No container engine is needed.
 """
 
 import json

@@ -1,8 +1,4 @@
-"""
-Tests of the systemd units for a server, our Redis proxy, and our process that replicates a Valkey.
-
-``assert_valid_command_line`` fails unless its argument is a valid ``multipaxos`` command line.
-"""
+"""Tests the systemd units for a server, our Redis proxy, and our process that replicates Valkey."""
 
 import shutil
 import subprocess

@@ -6,9 +6,9 @@ results share a byte budget, which these tests lower.
 
 The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
 ``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply. Towards the proxy, a killed (``dead``) server
-refuses connections, and the replies of a server in ``cannot_send`` do not arrive.
-``login_contexts[()]`` is the proxy's state for clients without a password.
+``ask`` sends a command and waits for its reply. Towards the proxy, a killed server refuses
+connections, and the replies of a server in ``cannot_send`` do not arrive. ``login_contexts[()]`` is
+the proxy's state for clients without a password.
 """
 
 import gc

@@ -2,8 +2,8 @@
 Tests that the client batches the lock requests of many tasks, without delaying renewals.
 
 ``run_with_cluster`` calls a coroutine function with a fake cluster and an asyncio client. A fake
-server's ``proposals()`` are the write requests that it has received, and the scripted reply
-``HANG`` leaves a request unanswered.
+server's ``received_proposals()`` are the write requests that it has received, and the scripted
+reply ``HANG`` leaves a request unanswered.
 """
 
 import asyncio

@@ -3,7 +3,7 @@ Tests on real servers that the recipes still behave as earlier releases document
 
 Recipes are client-side locks, elections, queues and the like. Each release's file
 ``recipes.program`` has test functions that passed with that release. They take a client (class
-``Value``) and the servers' addresses. ``FORKING_TEST_MARKS`` are the pytest marks for tests that fork.
+``Value``) and the servers' addresses.
 """
 
 import runpy

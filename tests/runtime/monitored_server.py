@@ -55,7 +55,6 @@ class MonitoredServer:
         return getattr(self.node, name)
 
     def metric_values(self) -> dict[str, float]:
-        """Return the current values of the server's metrics."""
         return samples(self.metrics)
 
     def sample_peer_clock(

@@ -89,7 +89,6 @@ def command_link(*arguments: str, client: str = "c", sequence: int = 1) -> Updat
 
 
 def link_with_set(key: str, value: str, *, client: str = "c", sequence: int = 1) -> Updates:
-    """Return a link that sets *key*."""
     return command_link("SET", key, value, client=client, sequence=sequence)
 
 

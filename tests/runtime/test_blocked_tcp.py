@@ -2,8 +2,7 @@
 Tests that a peer is treated as unreachable if UDP reaches it but TCP does not.
 
 Servers send small messages over UDP, and large messages over TCP. ``MessengerHarness`` runs server
-A's networking on fake sockets; ``envelope_to_a`` and ``envelope_from_a`` build messages between A and B. ``snapshot_message``
-builds a message of about the given size.
+A's networking on fake sockets.
 """
 
 import pytest

@@ -5,9 +5,9 @@ The storage appends each decided link, and only occasionally writes a checkpoint
 whole state). Loading replays the links after the checkpoint.
 
 A Save is one atomic write of the durable state; ``save_after`` builds the Save that follows some
-decided links, and ``link_with_set`` builds a link with one SET. In a state, ``instance`` is the number
-of the first undecided link, and ``votes_from`` is the first link on which the server may vote.
-``MULTIPAXOS RULES SET`` changes a replicated setting.
+decided links. In a state, ``instance`` is the number of the first undecided link, and
+``votes_from`` is the first link on which the server may vote. ``MULTIPAXOS RULES SET`` changes a
+replicated setting.
 """
 
 import sqlite3

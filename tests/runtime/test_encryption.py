@@ -3,9 +3,8 @@ Authenticated encryption of the messages between servers, and rotation of the sh
 
 A key of None allows unencrypted messages.
 
-MessengerHarness is server A's peer transport on fake sockets. ``envelope_from_a`` and ``envelope_to_a`` build
-messages from A to B and from B to A, and ``last_attempt`` is A's latest attempt to connect.
-``snapshot_message`` builds a snapshot message of a given size.
+MessengerHarness is server A's peer transport on fake sockets. ``last_attempt`` is A's latest
+attempt to connect.
 """
 
 from contextlib import suppress

@@ -1,8 +1,8 @@
 """
 A server's health checks: replication lag, counts of recent events, and disk space.
 
-MonitoredServer is a server in virtual time, whose ``samples`` method returns its metrics. A Sync
-message reports the sender's current link (``instance``).
+MonitoredServer is a server in virtual time. A Sync message reports the sender's current link
+(``instance``).
 """
 
 from collections import Counter

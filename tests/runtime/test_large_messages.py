@@ -6,8 +6,8 @@ meanwhile. Among the drop reasons, "unsealed" means unencrypted, "broken seal" f
 "wrong speaker" a forged sender, and "displaced" a lack of buffer space. WhereAreYou is a probe with
 the sender's incarnation id (birth) and protocol version (release).
 
-MessengerHarness is server A's peer transport on fake sockets. ``envelope_from_a`` and ``envelope_to_a`` build
-messages from A to B and from B to A, and ``last_attempt`` is A's latest attempt to connect.
+MessengerHarness is server A's peer transport on fake sockets. ``last_attempt`` is A's latest
+attempt to connect.
 """
 
 import sys

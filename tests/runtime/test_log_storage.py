@@ -6,9 +6,9 @@ lock file records the number of saves, so that a rollback ("an old copy") is det
 is the list of recently decided links.
 
 A Save is one atomic write of the durable state; ``save_after`` builds the Save that follows some
-decided links, and ``link_with_set`` builds a link with one SET. In a state, ``instance`` is the number
-of the first undecided link, and ``votes_from`` is the first link on which the server may vote. The
-charter holds the members and replicated settings (rules), and a birth is an incarnation id.
+decided links. In a state, ``instance`` is the number of the first undecided link, and
+``votes_from`` is the first link on which the server may vote. The charter holds the members and
+replicated settings (rules), and a birth is an incarnation id.
 """
 
 import errno

@@ -2,8 +2,7 @@
 Tests the nonces that match a peer's reply (IAmAt) to a server's probe (WhereAreYou).
 
 The prober appends a nonce to ``birth``, its incarnation id, which survives restarts. The reply
-echoes both in ``asked_in``. ``MessengerHarness`` is server A's peer transport on fake sockets;
-``envelope_from_a`` and ``envelope_to_a`` put a message into an envelope from A to B, or from B to A.
+echoes both in ``asked_in``. ``MessengerHarness`` is server A's peer transport on fake sockets.
 """
 
 from dataclasses import replace

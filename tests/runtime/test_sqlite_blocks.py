@@ -5,8 +5,7 @@ If a state machine is keyed (its state is a map), a checkpoint appends only the 
 log of blocks. Superseded entries are garbage, which is eventually collected. The row in the table
 ``snapshot`` names the checkpoint's link (``instance``) and the blocks that it needs.
 
-``link_with_set`` returns a link with a SET command. ``save_after`` applies links to a state, and returns
-the resulting ``Save`` without writing it.
+``save_after`` applies links to a state, and returns the resulting ``Save`` without writing it.
 """
 
 import gc

@@ -2,8 +2,7 @@
 Tests the mode that sends all peer messages over TCP, and the backoff between reconnections.
 
 ``MessengerHarness`` is server A's peer transport on fake sockets, and records the attempts to
-connect. ``snapshot_message`` returns a state transfer of a given size. A connection counts as successful
-once it has lasted ``PROOF_SECONDS``.
+connect. A connection counts as successful once it has lasted ``PROOF_SECONDS``.
 """
 
 from dataclasses import replace

@@ -3,8 +3,7 @@ Tests binary keys and values on their way from a client to the state and back.
 
 The state holds strings. Keys are escaped (``text_of``), and so are values before version 4 of the
 state machine, which stores them in base64. ``MULTIPAXOS PROPOSE`` submits a command with a request
-id. ``MULTIPAXOS TOGETHER`` is a batch in JSON, where ``PACKED`` indicates base64. ``restart_with_settings``
-changes the cluster's replicated settings.
+id. ``MULTIPAXOS TOGETHER`` is a batch in JSON, where ``PACKED`` indicates base64.
 """
 
 from collections.abc import Callable

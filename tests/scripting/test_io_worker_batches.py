@@ -2,7 +2,7 @@
 Tests that batching the Lua scripts of several clients is invisible to those clients.
 
 The I/O worker is a server's fast path: it takes over client connections, reads them with epoll, and
-submits their requests together. A script that contains ``SLOW_SCRIPT_MARKER`` counts as slow.
+submits their requests together.
 """
 
 import select

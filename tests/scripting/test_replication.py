@@ -2,8 +2,8 @@
 Tests that Lua scripts are atomic and linearizable, and that their writes reach all servers.
 
 The server that proposes a link runs its scripts (in the replica's ``evaluator``), and replicates
-only their effects. ``cut_off`` holds the partitioned servers, and ``restart_with_settings`` changes the
-cluster's replicated settings. The comment ``-- slow`` makes a script slow in virtual time.
+only their effects. ``cut_off`` holds the partitioned servers. The comment ``-- slow`` makes a
+script slow in virtual time.
 """
 
 from collections import Counter

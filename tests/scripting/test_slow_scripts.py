@@ -349,7 +349,7 @@ def test_a_slow_script_completes_after_the_master_strategy_was_disabled() -> Non
     cluster = Cluster()
     follower = cluster.followers[0]
     cluster.has_master = False
-    cluster.restart_with_settings()  # Restarts all servers.
+    cluster.restart_with_settings()
     client = cluster.connect(follower)
 
     assert client.eval(SLOW_INCREMENT, "n") == 1

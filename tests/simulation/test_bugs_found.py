@@ -2,9 +2,8 @@
 Tests that randomized simulations find each deliberate bug, and report nothing without the bug.
 
 A bug must violate an invariant that it declares (``breaks``), or ``STEPS_ALLOWED``, the check
-against the formal specification. ``FIRST_SEED_BY_BUG`` has the seed at which the search for a bug begins.
-A plan's ``state`` names the state machine. Strings such as "own-value" are the names of bugs, which
-``BUGS`` describes.
+against the formal specification. A plan's ``state`` names the state machine. Strings such as
+"own-value" are the names of bugs, which ``BUGS`` describes.
 """
 
 from dataclasses import replace
@@ -69,7 +68,7 @@ FIRST_SEEDS_BY_MACHINE = {
     ("read-past-a-link", "dictionary"): 6,
 }
 """
-Like FIRST_SEEDS, but for a state machine other than the one in the bug's plan.
+Like FIRST_SEED_BY_BUG, but for a state machine other than the one in the bug's plan.
 
 The search begins at this seed, and tries up to SEEDS_MAX runs. So if a change of the workload makes
 a seed stale, the test only takes longer.

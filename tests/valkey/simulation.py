@@ -172,7 +172,7 @@ class ModelValkey:
                 raise ValkeyError("Valkey has crashed")
             self._apply(line + b"\n")
 
-    async def watch_feed(self) -> None:
+    async def watch_for_replication_error(self) -> None:
         await asyncio.Event().wait()
 
     async def applied_offset(self) -> int:

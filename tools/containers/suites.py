@@ -1,8 +1,8 @@
 """
 The container test suites. Each has its own Docker or Kubernetes, so they can run in parallel.
 
-A scenario's last argument is its goal: ROLLOUT and FAULT allow a short stall but no failed call,
-NO_FAILED_CALL allows any stall, and OUTAGE only requires that the data survives.
+A scenario's last argument is its goal: ROLLOUT and FAULT_LIMITS allow a short stall but no failed
+call, NO_FAILED_CALL allows any stall, and OUTAGE_LIMITS only requires that the data survives.
 """
 
 from collections.abc import Iterable

@@ -44,7 +44,7 @@ TOO_LONG_TO_KEEP = Failure(
 
 @fast_dataclass
 class ProxySession:
-    """A session's newest request. *time* is in microseconds; *size* is from ``large_result_bytes``."""
+    """A session's newest request. *time* is in microseconds; *size* is ``large_result_bytes``."""
 
     sequence: int
     link: int

@@ -113,7 +113,7 @@ def choose_survivor(responses: Mapping[str, Mapping[str, Any]]) -> str:
     """
     Return the server with the newest state, given the statuses of all servers that answer.
 
-    Raises CommandFailedError if none of them has a chain, if their chains differ, or if a quorum
+    Raises CliFailureError if none of them has a chain, if their chains differ, or if a quorum
     is still alive. A member also counts as alive if another server is in contact with it.
     """
     with_chain = {uid: status for uid, status in responses.items() if status["chain"]}

@@ -20,7 +20,9 @@ def add_options_to_commands(message: str, options: Mapping[str, object]) -> str:
 
     Without them, the command would go to the default cluster on localhost.
 
-    >>> with_options("Run 'multipaxos recover'.", {"--config": "main.toml", "--via": None})
+    >>> add_options_to_commands(
+    ...     "Run 'multipaxos recover'.", {"--config": "main.toml", "--via": None}
+    ... )
     "Run 'multipaxos recover --config main.toml'."
     """
     suffix = "".join(f" {name} {shell_quote(value)}" for name, value in options.items() if value)

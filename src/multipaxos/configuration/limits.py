@@ -18,7 +18,6 @@ HISTORY_MAX = 10_000
 FILE_KEYS = ("client_password_file", "users_file", "audit_file", "cluster_key_file")
 TABLES = ("servers", "options", "settings", "history", "limits", "tls")
 TOP_LEVEL_CONFIG_KEYS = ("cluster", "client_user", "hold_version", *FILE_KEYS, *TABLES)
-"""The keys at the top level of a configuration."""
 
 END_OF_LINK = 2**53 - 1
 """A watch's position is a link and the index of a change in it. This index follows all changes."""

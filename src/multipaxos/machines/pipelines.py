@@ -207,7 +207,7 @@ def pack_pipeline(commands: Sequence[Command], *, reads: bool) -> Command:
 
     Pass ``reads=True`` if all the commands are read-only.
 
-    >>> pack([("SET", "a", "1"), ("GET", "a")], reads=False)
+    >>> pack_pipeline([("SET", "a", "1"), ("GET", "a")], reads=False)
     ('PIPELINE', '3', 'SET', 'a', '1', '2', 'GET', 'a')
     """
     return _pack(READ_PIPELINE if reads else PIPELINE, commands)
@@ -313,7 +313,8 @@ def request_watch(request: Command) -> WatchCondition | None:
 
     Return None if the request has no WATCH. The request must be well-formed.
 
-    >>> request_watch(pack_conditional([expect_unwritten(7, ["a", "b"])], [("INCR", "a")]))
+    >>> conditions = [expect_unwritten(7, ["a", "b"])]
+    >>> request_watch(pack_conditional_transaction(conditions, [("INCR", "a")]))
     WatchCondition(link=7, keys=('a', 'b'))
     """
     return parse_watch(_first_part(request)) if first_condition_of(request) == UNWRITTEN else None
@@ -348,7 +349,7 @@ def _first_part(request: Command) -> Command:
 
 def unpack(pipeline: Command) -> tuple[Command, ...]:
     """
-    Return the commands that :func:`pack_pipeline` put into *pipeline*; ValueError if it is malformed.
+    Return the commands that :func:`pack_pipeline` put into *pipeline*; ValueError if malformed.
 
     >>> unpack(("READS", "2", "GET", "a", "1", "DBSIZE"))
     (('GET', 'a'), ('DBSIZE',))

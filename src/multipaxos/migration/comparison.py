@@ -88,7 +88,7 @@ def _query_target(queries: Sequence[Command], target: StoreClient) -> Iterator[A
     Send the commands in *queries* to the target, and yield the replies.
 
     An error reply is yielded if it only shows that the key differs (see MISMATCH_ERRORS). Any other
-    error reply raises RefusedError.
+    error reply raises StoreRefusedError.
     """
     for query, reply in zip(queries, target.pipeline(queries), strict=True):
         is_difference = is_error(reply) and str(reply).startswith(MISMATCH_ERRORS)

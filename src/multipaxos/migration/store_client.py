@@ -120,18 +120,18 @@ class StoreClient:
         self._is_connected = False
 
     def select(self, database: int) -> None:
-        """Use *database* from now on; RefusedError if there is no such database."""
+        """Use *database* from now on; StoreRefusedError if there is no such database."""
         if database != self.database:
             self.execute(b"SELECT", b"%d" % database)
             self.database = database
 
     def execute(self, *command: bytes) -> Any:
-        """Return the reply to *command*; RefusedError if that is an error."""
+        """Return the reply to *command*; StoreRefusedError if that is an error."""
         (reply,) = self.pipeline([command])
         return self.check_reply(reply, command[0])
 
     def execute_all(self, commands: Sequence[Command]) -> list[Any]:
-        """Return the replies to *commands*; RefusedError if one of them is an error."""
+        """Return the replies to *commands*; StoreRefusedError if one of them is an error."""
         replies = [*self.pipeline(commands)]
         if hiredis.ReplyError in map(type, replies):
             for command, reply in zip(commands, replies, strict=True):
@@ -139,7 +139,7 @@ class StoreClient:
         return replies
 
     def check_reply(self, reply: Any, name: bytes) -> Any:
-        """Return *reply*, or raise RefusedError if it is an error. *name* is the command's name."""
+        """Return *reply* to the command *name*, or raise StoreRefusedError if it is an error."""
         if is_error(reply):
             raise StoreRefusedError(f"the {self.role} refuses {name.decode()}: {reply}")
         return reply
@@ -236,8 +236,8 @@ class StoreClient:
         """
         Connect and select the database.
 
-        ConnectionDroppedError and RefusedError are converted to more general errors here. Otherwise
-        callers would conclude that the keys in their request had caused the failure.
+        ConnectionDroppedError and StoreRefusedError are converted to more general errors here.
+        Otherwise callers would conclude that the keys in their request had caused the failure.
         """
         self.connection_count += 1
         try:

@@ -245,7 +245,7 @@ class ProxyRequests:
         command: Command,
         on_outcome: OnOutcome,
         *,
-        since: int | None = None,  # noqa: ARG002 - SessionPool computes it
+        since: int | None = None,  # noqa: ARG002 - ProxySessionPool computes it
         is_divisible: bool = False,
         will_flush: bool = False,
         on_overdue: OnOutcome | None = None,

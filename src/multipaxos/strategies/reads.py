@@ -50,7 +50,6 @@ class LocalReads(BaseReplicatedValue):
         else:
             awaited_link = self.last_link_ahead_of(command)
             if awaited_link < self.instance and self.lease:
-                # for_quick_reads() makes the state machine abort a read that turns out to be slow.
                 self._read(
                     update, origin, with_read_cost_limit(self.machine, self.time_to_read_at())
                 )

@@ -147,7 +147,6 @@ class Keeper:
             following = standby.follow(
                 self.port.advertised, on_ready=self.recovery.forget_saved_rdb_files
             )
-            # watch_feed() raises if Valkey rejects the replication stream.
             self._term = term = await until_one_ends(
                 following, valkey.watch_for_replication_error()
             )

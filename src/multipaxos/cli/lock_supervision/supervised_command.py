@@ -144,7 +144,7 @@ class SupervisedCommand:
         """
         Run the command while *lock* is held, and pass it the fencing *token*.
 
-        Raises JobNotStartedError if it cannot start, and CommandFailedError if the watchdog dies.
+        Raises JobNotStartedError if it cannot start, and CliFailureError if the watchdog dies.
         """
         if self._watchdog.poll() is not None:
             raise JobNotStartedError("its watchdog process has died")

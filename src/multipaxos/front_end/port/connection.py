@@ -291,8 +291,7 @@ class ClientConnection(Protocol):
         if self._is_serving:
             return
         if (
-            self._current_request_bytes
-            > CLIENT_MEMORY_ALLOWANCE_BYTES  # The memory budget ignores less.
+            self._current_request_bytes > CLIENT_MEMORY_ALLOWANCE_BYTES
             or self.output.is_full
             or self in self.port.memory_budget
         ):

@@ -39,7 +39,7 @@ class MemoryBudget(Generic[K]):
         """How many clients have been evicted."""
         self._evict = evict
         self._buffered_bytes: dict[K, int] = {}
-        """The bytes in each client's buffers, if they exceed UNCOUNTED_BYTES."""
+        """The bytes in each client's buffers, if they exceed CLIENT_MEMORY_ALLOWANCE_BYTES."""
         self._unsent_results: dict[K, tuple[Result, dict[int, int]]] = {}
         """
         Maps each client with an unsent reply to a pair: the result that is being sent, and a dict
@@ -49,7 +49,7 @@ class MemoryBudget(Generic[K]):
         """For each object in an unsent reply, by id(): how many clients' replies contain it."""
 
     def __contains__(self, client: K) -> bool:
-        """Return whether the last recorded usage of *client* exceeded UNCOUNTED_BYTES."""
+        """Return whether *client*'s last recorded usage exceeded CLIENT_MEMORY_ALLOWANCE_BYTES."""
         return client in self._buffered_bytes
 
     def set_usage(self, client: K, size: int) -> None:

@@ -73,7 +73,7 @@ class BenchCluster(LocalCluster):
         self.find_master()
 
     def find_master(self) -> None:
-        """Look up the current master. Raises CommandFailedError if none is elected in time."""
+        """Look up the current master. Raises CliFailureError if none is elected in time."""
         uids = {endpoint: uid for uid, endpoint in self.endpoints.items()}
         master_endpoint = wait_until(
             lambda: find_lease_holder(uids, self.credentials), seconds=self.wait_seconds_max

@@ -111,7 +111,7 @@ def write_output(
     machine: HostDescription,
     options: Mapping[str, object],
 ) -> None:
-    """Write all results, with the host *machine* and the *options*. Raises CommandFailedError."""
+    """Write all results, with the host *machine* and the *options*. Raises CliFailureError."""
     with report_write_errors(directory):
         write_files(directory, measurements, machine=machine, options=options)
         if find_spec("matplotlib") is not None:

@@ -38,7 +38,7 @@ def run_with_lab(
     """
     Run the servers of *config*, with the state machine *machine_kind*, and the lab, until Ctrl+C.
 
-    Returns the exit code. Raises CommandFailedError if the lab cannot listen.
+    Returns the exit code. Raises CliFailureError if the lab cannot listen.
     """
     with ExitStack() as stack:
         traces = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="multipaxos-lab-")))

@@ -40,7 +40,7 @@ def open_lab(
     """
     Serve *service* on *port*, or a free one if it is 0; print its URL and a *notice*.
 
-    Returns the reactor, which the caller must run. Raises CommandFailedError.
+    Returns the reactor, which the caller must run. Raises CliFailureError.
     """
     from twisted.internet import reactor
     from twisted.internet.error import CannotListenError

@@ -19,7 +19,6 @@ FILES = (
 )
 """The example's files, in reading order."""
 KEY_VALUE_STORE_FOLDER = "store"
-"""The folder within the example that makes it a key-value store."""
 
 
 def example_folder() -> Path:

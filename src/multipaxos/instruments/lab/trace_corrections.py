@@ -47,7 +47,7 @@ def extend_restarted_leases(events: Sequence[TraceEvent]) -> list[TraceEvent]:
         fields = event.fields
         if event.kind == "clock rate":
             clock_rates[event.server] = fields["rate"]
-        elif event.kind in STEP_START_EVENT_KINDS:  # The server begins to handle its next input.
+        elif event.kind in STEP_START_EVENT_KINDS:
             lease_start_indexes.pop(event.server, None)
         elif event.kind == "lease began":
             lease_start_indexes[event.server] = event_index

@@ -3,7 +3,7 @@ Stores the pages of collections, gives each page a number, and frees unused page
 
 A collection (a Redis list, hash and so on) is a B+ tree, and a *page* is one of its nodes: a string
 for a leaf, or else ``(children, record counts, separators)``. A page is stored like a key, as
-``(page, HIDDEN_EXPIRY)``. That expiry time is in the past, which hides the page from clients.
+``(page, HIDDEN_ENTRY_EXPIRY)``. That expiry time is in the past, which hides the page from clients.
 
 The pages of a deleted collection are freed a few at a time, by later writes. Until then, its root
 page is listed in the meta page, which also holds the next page number and the count of pages.

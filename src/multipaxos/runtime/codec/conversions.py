@@ -235,7 +235,6 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.WireSnapshot:
         (client, session.sequence, session.link, result_to_json(session.result))
         for client, session in snapshot.sessions.items()
     )
-    # thaw() converts the immutable state to lists and dicts.
     serializable = snapshot.replaced(value=to_json_value(snapshot.value), sessions=sessions)
     proxies = snapshot.proxies  # The sessions of our Redis proxies.
     if proxies is not None:

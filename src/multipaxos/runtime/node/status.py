@@ -273,6 +273,7 @@ def _why_not_voting(replica: BaseReplicatedValue) -> str | None:
         return "it was removed from the cluster" if is_removed else NOT_A_MEMBER_YET
     if replica.memoryless:  # It has no stored state.
         awaited_peers = ", ".join(replica.waits_for())
+        # Keep this wording: install.sh greps for "no memory".
         return f"it has no memory yet, and is waiting for {awaited_peers or 'the others'}"
     if not replica.chain_id:
         return "it does not know the chain yet, and is waiting for link 0"

@@ -266,9 +266,7 @@ def _build_block(items: Iterator[_Item]) -> _Block:
             entries[key] = value
             size += len(value)
         else:
-            encoded = to_json(
-                to_json_value(value)
-            )  # thaw turns immutable containers into JSON's types.
+            encoded = to_json(to_json_value(value))
             entries[key] = msgspec.Raw(encoded)
             size += len(encoded)
         size += len(key)

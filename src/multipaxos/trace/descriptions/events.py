@@ -284,7 +284,8 @@ def describe_chosen(
     fields: Fields, describe: Callable[[Any], str] = describe_decided, *, again: bool = False
 ) -> str:
     """Describe what was chosen and by whom; *again* means that another value was chosen before."""
-    acceptors_clause = f"{join_names_with_has_or_have(fields['acceptors'])} accepted {format_proposal(fields['proposal_id'])}"
+    acceptors_have = join_names_with_has_or_have(fields["acceptors"])
+    acceptors_clause = f"{acceptors_have} accepted {format_proposal(fields['proposal_id'])}"
     verb = "chosen AGAIN, as" if again else "chosen:"
     return f"link {fields['instance']} is {verb} {describe(fields['value'])} ({acceptors_clause})"
 

@@ -148,7 +148,8 @@ def _describe_overlap(
         outcome = "a quorum, so it was chosen"
     else:
         outcome = "no quorum, so it was not chosen yet"
-    paragraph = f"{join_names_with_has_or_have(prior.acceptors)} accepted {prior_id} with {prior.value}: {outcome}."
+    acceptors_have = join_names_with_has_or_have(prior.acceptors)
+    paragraph = f"{acceptors_have} accepted {prior_id} with {prior.value}: {outcome}."
     if common_acceptors:
         verb = "is" if len(common_acceptors) == 1 else "are"
         return (

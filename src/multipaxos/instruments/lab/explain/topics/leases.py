@@ -119,7 +119,7 @@ def why_lease_began(context: EventContext) -> RuleExplanation:
     since = context.fields["from"]
     until = context.fields["until"]
     age_clause = remaining_clause = ""
-    if context.cluster.has_times_in_seconds:  # The trace counts seconds, not logical steps.
+    if context.cluster.has_times_in_seconds:
         age_clause = f", {format_duration(max(0.0, context.event.seconds - since))} ago"
         remaining_clause = f", so {format_duration(until - context.event.seconds)} are left"
     message = context.trigger_message

@@ -347,8 +347,8 @@ def why_accepted_arrived(context: EventContext) -> RuleExplanation:
             f"whether {proposal} is chosen."
         )
     return "count-acceptance", (
-        f"As far as {context.server_name} knows, {join_names_with_has_or_have(accepted)} accepted {proposal}. "
-        f"{quorum_note}"
+        f"As far as {context.server_name} knows, "
+        f"{join_names_with_has_or_have(accepted)} accepted {proposal}. {quorum_note}"
     )
 
 
