@@ -23,7 +23,7 @@ from tests.chain.support import (
 )
 from typing_extensions import override
 
-from multipaxos.chain.ledger import apply_link, recorded_outcome
+from multipaxos.chain.ledger import apply_link, outcome_so_far
 from multipaxos.chain.links import (
     FORGOTTEN,
     Chosen,
@@ -289,7 +289,7 @@ def test_the_eviction_watermark_never_decreases() -> None:
 
 
 def outcome_in(snapshot: Snapshot, update: Update) -> Outcome | None:
-    return recorded_outcome(update, snapshot.sessions, snapshot.forgotten_before)
+    return outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
 
 
 def test_a_request_that_is_not_in_the_chain_has_no_outcome() -> None:

@@ -23,7 +23,7 @@ from typing import Any
 from tests.chain.support import applied_commands
 from typing_extensions import override
 
-from multipaxos.chain.ledger import apply_link, recorded_outcome
+from multipaxos.chain.ledger import apply_link, outcome_so_far
 from multipaxos.chain.links import (
     FORGOTTEN,
     NOT_PROPOSED,
@@ -262,7 +262,7 @@ class FakeCluster:
         """Apply *command*, unless the session that would deduplicate it may have been evicted."""
         update = Update(request_id=request_id, command=command, since=earliest_link)
         newest = self.snapshots[-1]
-        if recorded_outcome(update, newest.sessions, newest.forgotten_before) == FORGOTTEN:
+        if outcome_so_far(update, newest.sessions, newest.forgotten_before) == FORGOTTEN:
             return NOT_PROPOSED
         return self.apply(request_id, earliest_link, command)
 

@@ -11,7 +11,7 @@ import pytest
 from tests.client.fake_cluster import A, B, C
 from typing_extensions import override
 
-from multipaxos.chain.ledger import recorded_outcome
+from multipaxos.chain.ledger import outcome_so_far
 from multipaxos.chain.links import (
     Chosen,
     Outcome,
@@ -168,7 +168,7 @@ def test_an_unknown_outcome_from_the_chain_is_final() -> None:
 
     for client in ("c", "d"):
         update = Update(request_id=RequestID(client, 1), command=("GET",), since=1)
-        outcome = recorded_outcome(update, snapshot.sessions, snapshot.forgotten_before)
+        outcome = outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
         assert isinstance(outcome, Unknown)
         reply = _error(f"UNKNOWN {outcome.reason}")
         assert RequestState().handle_reply(A, reply) == outcome

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from typing_extensions import override
 
-from multipaxos.chain.ledger import LinkEffect, apply_link, recorded_outcome
+from multipaxos.chain.ledger import LinkEffect, apply_link, outcome_so_far
 from multipaxos.chain.links import (
     Link,
     RequestID,
@@ -297,7 +297,7 @@ class Evaluation(RequestQueue):
         others = []
         for update in updates:
             # A retry is not run again. Sessions older than link `forgotten_before` may be evicted.
-            if is_script(update.command) and not recorded_outcome(
+            if is_script(update.command) and not outcome_so_far(
                 update, before.sessions, before.forgotten_before, before.proxies
             ):
                 requests.setdefault(update.request_id.client, update)

@@ -124,7 +124,7 @@ def initial_charter(founding: Founding) -> Charter | None:
     return Charter(members=members, rules=founding.rules, since=0)
 
 
-def recorded_outcome(
+def outcome_so_far(
     update: Update,
     sessions: Mapping[str, Session | ProxySession],
     forgotten_before: int,
@@ -190,7 +190,7 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
         request_id = update.request_id
         command = update.command
         is_read = machine.is_read(command)
-        outcome = None if is_read else recorded_outcome(update, sessions, forgotten_before, proxies)
+        outcome = None if is_read else outcome_so_far(update, sessions, forgotten_before, proxies)
         result: Result
         if outcome is None and request_id.client[:1] == PROXY_CLIENT_PREFIX and not is_read:
             application = next(applications, None) or apply_within_quota(

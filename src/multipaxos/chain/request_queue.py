@@ -7,7 +7,7 @@ from operator import attrgetter
 from typing import Any, ClassVar, TypeAlias
 
 from composable_paxos import PeerID
-from multipaxos.chain.ledger import LinkEffect, recorded_outcome
+from multipaxos.chain.ledger import LinkEffect, outcome_so_far
 from multipaxos.chain.links import (
     FORGOTTEN,
     LINK_BYTES_MAX,
@@ -169,9 +169,7 @@ class RequestQueue(ChainPosition):
             if (
                 update.client in served_clients
                 or update.since <= rules_changed_at
-                or recorded_outcome(
-                    update, before.sessions, before.forgotten_before, before.proxies
-                )
+                or outcome_so_far(update, before.sessions, before.forgotten_before, before.proxies)
             ):
                 self.settle(update, after)
             else:
@@ -195,7 +193,7 @@ class RequestQueue(ChainPosition):
 
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
         """Answer and dequeue *update* if *snapshot* has its outcome. Return whether it does."""
-        outcome = recorded_outcome(
+        outcome = outcome_so_far(
             update, snapshot.sessions, snapshot.forgotten_before, snapshot.proxies
         )
         if outcome is None or self.machine.is_read(update.command):

@@ -22,7 +22,7 @@ from composable_paxos import LOWEST, Accept, Accepted, ProposalID, Resolution
 from multipaxos.chain.effects import Outbox, Save, Timer
 from multipaxos.chain.evaluation import needs_evaluation
 from multipaxos.chain.events import Event, EventKind
-from multipaxos.chain.ledger import recorded_outcome
+from multipaxos.chain.ledger import outcome_so_far
 from multipaxos.chain.links import (
     Link,
     Update,
@@ -246,7 +246,7 @@ class Express(
             if (
                 self.machine.is_read(update.command)
                 or not self.fits_link(update)
-                or recorded_outcome(
+                or outcome_so_far(
                     update, snapshot.sessions, snapshot.forgotten_before, snapshot.proxies
                 )
             ):

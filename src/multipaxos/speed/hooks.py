@@ -158,7 +158,7 @@ class SpeedHooks(BaseReplicatedValue):
 
     # -- catching up a peer ------------------------------------------------------------------------
 
-    def resend_accept(self, uid: PeerID) -> None:
+    def repeat_request(self, uid: PeerID) -> None:
         """Resend the Accept in flight, if there is one, to *uid* alone."""
         request = self.paxos.request_in_flight()
         # A Prepare is never resent here: it may still be waiting for its backoff, and this server

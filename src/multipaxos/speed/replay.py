@@ -119,7 +119,7 @@ class Replaying(SpeedHooks):
         self.send(uid, Decided(links=links))
         if links[-1].number == self.instance - 1:
             # The peer has also missed the Accept in flight, and its vote may be needed.
-            self.resend_accept(uid)
+            self.repeat_request(uid)
 
     @override
     def help_outsider(self, uid: PeerID, instance: int) -> None:

@@ -11,7 +11,7 @@ from itertools import product
 
 from typing_extensions import override
 
-from multipaxos.chain.ledger import recorded_outcome
+from multipaxos.chain.ledger import outcome_so_far
 from multipaxos.chain.links import Link, RequestID, Session, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.practice.exercise import (
@@ -164,7 +164,7 @@ class Applying(BaseReplicatedValue):
         sessions = dict(self.snapshot.sessions)
         client = update.request_id.client
         forgotten_before = self.snapshot.forgotten_before  # Older links' sessions may be evicted.
-        is_new = recorded_outcome(update, sessions, forgotten_before) is None
+        is_new = outcome_so_far(update, sessions, forgotten_before) is None
         applied: list[Command] = []
 
         def do() -> Result:

@@ -140,7 +140,7 @@ RULES = (
         invariant=APPLIED_ONCE,
         paper="Viewstamped Replication Revisited, 4.1",
         function="multipaxos.chain.ledger:_apply_updates",
-        mark="recorded_outcome",
+        mark="outcome_so_far",
     ),
     Rule(
         id="unknown",
@@ -149,7 +149,7 @@ RULES = (
         "chain or may enter it later. It is told just that: unknown. It may ask again under "
         "the same id.",
         invariant=LINEARIZABLE,
-        function="multipaxos.chain.ledger:recorded_outcome",
+        function="multipaxos.chain.ledger:outcome_so_far",
         mark="Unknown(",
     ),
     Rule(
