@@ -103,7 +103,7 @@ def test_no_server_setting_affects_the_state() -> None:
         (legacy_cost_limits, "TRANSACTION_COST_MAX", 15_000_000_000),
         (legacy_cost_limits, "CHARACTERS_PER_COST_STEP", 64 * 1024),
         (cost, "KEY_COST", 600),
-        (cost, "MATCHED_KEY_COST", 500),
+        (cost, "PATTERN_MATCH_COST", 500),
         (cost, "NON_ASCII_COST", 6),
         (cost, "PAGE_COST", 4000),
         (legacy_cost_limits, "COMMAND_COST_MAX", 150_000_000),

@@ -14,7 +14,7 @@ from click.testing import CliRunner, Result
 
 from multipaxos.cli.cluster_access.connections import socket_opener
 from multipaxos.cli.cluster_access.failures import add_cluster_options
-from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 
 VARIABLES = {
     "MULTIPAXOS_PEERS": "app-0, app-1",
@@ -28,7 +28,7 @@ OTHER_CLUSTER_TOML = (
 
 @click.command()
 @client_options
-def show(targets: Targets) -> None:
+def show(targets: TargetServers) -> None:
     """Print the servers that a command would contact, and advice on which command to run next."""
     socket_opener(targets.config)  # This loads the TLS keys.
     click.echo(",".join(targets.servers))

@@ -17,7 +17,7 @@ from click.testing import CliRunner
 
 from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.cli import main
-from multipaxos.cli.cluster_access.targets import Targets, TargetServer
+from multipaxos.cli.cluster_access.targets import TargetServer, TargetServers
 from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.cli.members import format_members
 from multipaxos.cli.recover import choose_survivor, record_successor
@@ -151,14 +151,14 @@ def test_recovery_counts_members_that_only_a_survivor_can_reach(
     statuses = {uid: make_status(3, uid=uid, members=members) for uid in "AB"}
     ports = {server.client.port: uid for uid, server in built_in_config(3).servers.items()}
 
-    def client(_: Targets, server: TargetServer) -> AbstractContextManager[object]:
+    def client(_: TargetServers, server: TargetServer) -> AbstractContextManager[object]:
         reachable = {"A": "A", "B": reachable_from_b}[ports[server.endpoint[1]]]
         return nullcontext(SimpleNamespace(voters_heard=lambda **_: [*reachable]))
 
     monkeypatch.setattr(
         "multipaxos.cli.cluster_access.statuses.fetch_target_statuses", lambda _: statuses
     )
-    monkeypatch.setattr(Targets, "client", client)
+    monkeypatch.setattr(TargetServers, "client", client)
 
     result = CliRunner().invoke(main, ["recover"])
 
@@ -172,7 +172,7 @@ def test_a_deployment_records_only_the_recovery_of_its_own_servers(
 ) -> None:
     """Otherwise, recovering a test cluster would make our Redis proxies refuse the real one."""
     CliRunner().invoke(main, ["setup", str(tmp_path / "main"), "A=10.0.0.1"])
-    targets = Targets.from_config(
+    targets = TargetServers.from_config(
         load_config(tmp_path / "main/cluster.toml"), timeout_seconds=1, via=via
     )
 

@@ -192,7 +192,7 @@ class RecordingCluster(SimulatedCluster):
         """Return the reasons that *uid* logged for refusing messages."""
         return [str(e.fields["text"]) for e in self.events("refused", uid)]
 
-    def preset_master(self, uid: PeerID) -> None:
+    def start_with_elected_master(self, uid: PeerID) -> None:
         """Let the chain begin with the election of *uid* at link 1; nobody holds a lease yet."""
         # *bid* identifies one attempt to become master.
         election = NewMaster(uid=uid, lease_seconds=self.settings.lease_seconds, bid="the-first")

@@ -43,7 +43,7 @@ def test_a_restarted_master_does_not_reuse_its_reserved_proposal_number() -> Non
     After the restart it therefore runs phase 1 with a higher number, and finds x.
     """
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
-    cluster.preset_master("A")
+    cluster.start_with_elected_master("A")
     cluster.start()
     link = cluster.acquire_lease("A")
     lost_call = cluster.submit_write("A", "x")

@@ -21,7 +21,7 @@ def test_restarts_under_a_master_leave_one_value_in_a_link() -> None:
     Here the master's proposal number is below all others, so safety needs no unsaved promise.
     """
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
-    cluster.preset_master("A")
+    cluster.start_with_elected_master("A")
     cluster.start()
     link = cluster.acquire_lease("A")
     call = cluster.submit_write("A", "x")
@@ -52,7 +52,7 @@ def test_restarts_under_a_master_leave_one_value_in_a_link() -> None:
 @pytest.mark.parametrize("restarted", [False, True], ids=["running", "restarted"])
 def test_only_the_saved_master_may_use_proposal_number_one(restarted: bool) -> None:
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
-    cluster.preset_master("A")
+    cluster.start_with_elected_master("A")
     cluster.start()
     if restarted:
         for uid in cluster.uids:

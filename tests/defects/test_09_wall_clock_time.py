@@ -81,7 +81,7 @@ def test_a_follower_waits_out_the_whole_lease_after_its_clock_was_reset() -> Non
     """A reboot resets the clock to zero, so a saved time would be meaningless."""
     # `compose` builds a replica class from mixins, here with those for a master and its lease.
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
-    cluster.preset_master("A")
+    cluster.start_with_elected_master("A")
     cluster.start()
     cluster.run_for(1.5)
     server = cluster.servers["B"]

@@ -28,7 +28,7 @@ def test_followers_wait_out_a_lease_that_they_learned_by_catch_up() -> None:
         replica_class=compose(SNAPSHOT_CATCH_UP_WITH_MASTER),
         settings=TWO_SECOND_LEASES,
     )
-    cluster.preset_master("A")
+    cluster.start_with_elected_master("A")
     cluster.start("B", "C")
     cluster.run_for(1.5)
     cluster.start("A")
@@ -70,7 +70,7 @@ def test_nobody_becomes_master_by_catch_up(restarted: bool) -> None:
         replica_class=compose(SNAPSHOT_CATCH_UP_WITH_MASTER),
         settings=TWO_SECOND_LEASES,
     )
-    cluster.preset_master("A")
+    cluster.start_with_elected_master("A")
     cluster.start()
     cluster.run_for(0.35)
     cluster.deliver("A->B", Prepare)

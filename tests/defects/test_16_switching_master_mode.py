@@ -22,7 +22,7 @@ def test_a_value_in_flight_survives_switching_master_mode(
     """Each link carries its type, so both modes can read it. The mode only decides who proposes."""
     # With *manual*, messages wait until the test delivers them.
     cluster = RecordingCluster(manual=True, replica_class=compose(before))
-    cluster.preset_master("A")
+    cluster.start_with_elected_master("A")
     cluster.start()
     if before is WITH_MASTER:
         cluster.acquire_lease("A")

@@ -57,7 +57,7 @@ def test_a_request_right_after_the_restart_displaces_nothing() -> None:
 
 def test_followers_decide_the_accepted_value_of_a_dead_master() -> None:
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
-    cluster.preset_master("A")
+    cluster.start_with_elected_master("A")
     cluster.start()
     cluster.acquire_lease("A")
     cluster.submit_write("A", "x")

@@ -17,7 +17,7 @@ from twisted.internet.task import Clock
 from multipaxos.chain.effects import Changes
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.actions import StreamChanges
+from multipaxos.front_end.commands.actions import StreamKeyChanges
 from multipaxos.runtime.node import change_log
 from multipaxos.runtime.node.change_log import (
     ChangeLog,
@@ -52,7 +52,7 @@ class Watcher:
         self._reader = Reader(encoding="utf-8")
         self.feed = WatchFeed(
             log,
-            StreamChanges(position=position, key=key, prefix=prefix),
+            StreamKeyChanges(position=position, key=key, prefix=prefix),
             clock=self.clock,
             instance=lambda: 7,
             encoding=resp.Encoding(resp_version),

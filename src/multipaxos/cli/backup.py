@@ -21,8 +21,8 @@ from multipaxos.cli.cluster_access.statuses import (
 )
 from multipaxos.cli.cluster_access.targets import (
     ClientCommand,
-    Targets,
     TargetServer,
+    TargetServers,
     client_options,
 )
 from multipaxos.cli.framework.atomic_files import write_atomically
@@ -52,7 +52,7 @@ STDIO_PATH = Path("-")
     "possibly behind.",
 )
 @client_options
-def backup(targets: Targets, path: Path, force: bool, quiet: bool, stale: bool) -> None:
+def backup(targets: TargetServers, path: Path, force: bool, quiet: bool, stale: bool) -> None:
     """
     Copy the state into FILE, or to standard output if that is "-".
 
@@ -136,7 +136,7 @@ class _BackupDownload:
         self.size += self._file.write(chunk)
 
 
-def _fetch(targets: Targets, file: BinaryIO, *, stale: bool) -> tuple[BackupHeader, int]:
+def _fetch(targets: TargetServers, file: BinaryIO, *, stale: bool) -> tuple[BackupHeader, int]:
     """Write a backup to *file*, trying each server in turn; return its header and size."""
     errors: dict[str, ClientError] = {}
     servers = _most_recent_server(targets) if stale else _masters_last(targets)
@@ -168,7 +168,7 @@ def _fetch(targets: Targets, file: BinaryIO, *, stale: bool) -> tuple[BackupHead
     raise to_cli_error(first_error, is_read=True) from first_error
 
 
-def _most_recent_server(targets: Targets) -> Mapping[str, TargetServer]:
+def _most_recent_server(targets: TargetServers) -> Mapping[str, TargetServer]:
     """Return the server with the newest state; all *targets* if no server reports a state."""
     all_targets, responses = fetch_member_statuses(targets)
     responses = _without_obsolete_chains(targets, responses)
@@ -180,7 +180,7 @@ def _most_recent_server(targets: Targets) -> Mapping[str, TargetServer]:
     return {best: all_targets.servers[best]}
 
 
-def _masters_last(targets: Targets) -> Mapping[str, TargetServer]:
+def _masters_last(targets: TargetServers) -> Mapping[str, TargetServer]:
     """Return the servers in the order to try them: the master, which is busiest, comes last."""
     if len(targets.servers) == 1 and targets.is_explicit:  # The user has named this server.
         return targets.servers
@@ -189,7 +189,7 @@ def _masters_last(targets: Targets) -> Mapping[str, TargetServer]:
     return {uid: targets.servers[uid] for uid in sorted(responses, key=masters.__contains__)}
 
 
-def _without_obsolete_chains(targets: Targets, responses: StatusResponses) -> StatusResponses:
+def _without_obsolete_chains(targets: TargetServers, responses: StatusResponses) -> StatusResponses:
     """
     Leave out the servers whose chain was superseded.
 

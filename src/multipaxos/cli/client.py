@@ -9,7 +9,7 @@ from multipaxos.cli.cluster_access.failures import report_errors, warn_on_interr
 from multipaxos.cli.cluster_access.hints import explain_long_wait
 from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.requests import check_arguments
-from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.framework.parameters import config_option, require_server, timeout_option
 from multipaxos.client import (
@@ -46,7 +46,7 @@ def client(
     """
     config = client_config(config_path)
     require_server(config, uid)
-    targets = Targets.from_config(config, timeout_seconds, uid)  # The servers to contact.
+    targets = TargetServers.from_config(config, timeout_seconds, uid)  # The servers to contact.
     if "\0" in value:
         raise BadInputError("The value contains a NUL character.")
     check_arguments(targets, value)

@@ -13,7 +13,7 @@ from multipaxos.cli.cluster_access.statuses import (
     require_an_answer,
     successful_statuses,
 )
-from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.client import ClientError
 from multipaxos.trace import printable
@@ -24,7 +24,7 @@ POLL_SECONDS = 0.05
 @click.command()
 @click.argument("uid", metavar="SERVER")
 @client_options
-def handover(targets: Targets, uid: str) -> None:
+def handover(targets: TargetServers, uid: str) -> None:
     """
     Ask the master to pass mastership to SERVER, and wait until that holds the lease.
 
@@ -73,7 +73,7 @@ def _current_master(answers: StatusResponses) -> str:
     return master
 
 
-def _await_lease(targets: Targets, uid: str) -> None:
+def _await_lease(targets: TargetServers, uid: str) -> None:
     deadline = time.monotonic() + targets.timeout_seconds
     with targets.client(targets.servers[uid]) as client:
         while True:

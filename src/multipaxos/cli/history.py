@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 import click
 
 from multipaxos.chain.links import merged_renewal_count
-from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.framework.parameters import number_option
 from multipaxos.client import Client, HistoryLink, OtherServerError
@@ -27,7 +27,7 @@ LINKS_MAX = 100_000
     help="Show the newest N lines; with --json, the newest N log entries.",
 )
 @client_options
-def history(targets: Targets, uid: str | None, count: int) -> None:
+def history(targets: TargetServers, uid: str | None, count: int) -> None:
     """
     Show the newest entries of the log that SERVER keeps, or the first server that answers.
 
@@ -60,7 +60,7 @@ def history(targets: Targets, uid: str | None, count: int) -> None:
 
 
 def _fetch_from_any_server(
-    targets: Targets, fetch: Callable[[Client, float], list[HistoryLink]]
+    targets: TargetServers, fetch: Callable[[Client, float], list[HistoryLink]]
 ) -> list[HistoryLink]:
     """Return the first answer to *fetch*; each server gets an equal share of the remaining time."""
     deadline = time.monotonic() + targets.timeout_seconds

@@ -7,7 +7,7 @@ import click
 
 from multipaxos.cli.cluster_access.connections import client_config, login_options
 from multipaxos.cli.cluster_access.statuses import fetch_member_statuses, successful_statuses
-from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.deployment.folder import distribution_advice
 from multipaxos.cli.framework.atomic_files import write_secret
 from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
@@ -112,7 +112,7 @@ def _next_step_advice(keys: ClusterKeys) -> str:
 
 def _check_servers(path: Path, keys: ClusterKeys, config: Config, timeout_seconds: float) -> None:
     """Fail unless all servers have the newest of *keys*, without which they would be locked out."""
-    _, responses = fetch_member_statuses(Targets.from_config(config, timeout_seconds))
+    _, responses = fetch_member_statuses(TargetServers.from_config(config, timeout_seconds))
     newest = fingerprints_of(keys)[-1]
     statuses = successful_statuses(responses)
     unreachable = [uid for uid in responses if uid not in statuses]

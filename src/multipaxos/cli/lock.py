@@ -16,7 +16,7 @@ from typing_extensions import override
 
 from multipaxos.cli.cluster_access.failures import NOTHING_CHANGED, NoResultError
 from multipaxos.cli.cluster_access.requests import connect_for_request
-from multipaxos.cli.cluster_access.targets import Targets, cluster_options
+from multipaxos.cli.cluster_access.targets import TargetServers, cluster_options
 from multipaxos.cli.framework.entry_point import (
     EXIT_FAILED,
     EXIT_NOT_DONE,
@@ -127,7 +127,7 @@ class _LockCommand(click.Command):
 )
 @cluster_options(timeout=timeout_option(default=30.0), has_json=False)
 def lock(
-    targets: Targets,  # The servers to contact, and the timeout.
+    targets: TargetServers,  # The servers to contact, and the timeout.
     *,
     key: str,
     command: tuple[str, ...],

@@ -8,7 +8,7 @@ import click
 
 from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.requests import connect_for_request
-from multipaxos.cli.cluster_access.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, client_options
 from multipaxos.cli.framework.output import format_local_time, table_lines
 from multipaxos.client import Value
 from multipaxos.recipes import Configuration
@@ -21,7 +21,7 @@ REDRAW_SECONDS = 0.2
 @click.argument("prefix", default="")
 @click.option("--follow", is_flag=True, help="Show the list again when it changes, until Ctrl+C.")
 @client_options
-def locks(targets: Targets, prefix: str, follow: bool) -> None:
+def locks(targets: TargetServers, prefix: str, follow: bool) -> None:
     """
     Show who holds which lock since when, and who waits for it, in the order of their turns.
 

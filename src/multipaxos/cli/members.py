@@ -17,7 +17,7 @@ import click
 from multipaxos.cli.cluster_access.failures import NoResultError
 from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.requests import connect_for_request
-from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.output import table_lines
 from multipaxos.cli.framework.parameters import T, host_and_port, refuse_options, seconds_option
@@ -75,7 +75,7 @@ force_option = click.option(
 @force_option
 @client_options
 def members(
-    targets: Targets,
+    targets: TargetServers,
     change: str | None,
     uids: tuple[str, ...],
     peer: Address | None,
@@ -161,7 +161,7 @@ def describe_role(member: Member) -> str:
 
 
 def _addresses(
-    targets: Targets, uid: str, peer: Address | None, client: Address | None
+    targets: TargetServers, uid: str, peer: Address | None, client: Address | None
 ) -> dict[str, str]:
     if not is_uid(uid):
         raise BadInputError(
@@ -190,7 +190,7 @@ def _addresses(
     return {"peer": str(peer), "client": str(client)}
 
 
-def _deployment_that_lists(targets: Targets, uid: str) -> Path | None:
+def _deployment_that_lists(targets: TargetServers, uid: str) -> Path | None:
     """Return the folder of the configuration, if it is a deployment folder that lists *uid*."""
     from multipaxos.cli.deployment.folder import is_deployment_folder
 
@@ -203,7 +203,7 @@ def _deployment_that_lists(targets: Targets, uid: str) -> Path | None:
     return None
 
 
-def _is_only_in_deployment(targets: Targets, uid: str) -> bool:
+def _is_only_in_deployment(targets: TargetServers, uid: str) -> bool:
     """Return whether the deployment lists the non-member *uid*, as after an interrupted removal."""
     if _deployment_that_lists(targets, uid) is None:
         return False
@@ -211,7 +211,7 @@ def _is_only_in_deployment(targets: Targets, uid: str) -> bool:
     return all(member.uid != uid for member in member_list)
 
 
-def _was_replaced(targets: Targets, old: str, *, by: str) -> bool:
+def _was_replaced(targets: TargetServers, old: str, *, by: str) -> bool:
     """Return whether an interrupted command began this change, and left *old* in the deployment."""
     if old == by or _deployment_that_lists(targets, old) is None:
         return False
@@ -222,7 +222,7 @@ def _was_replaced(targets: Targets, old: str, *, by: str) -> bool:
     return old not in members_by_uid or members_by_uid[by].replaces == old
 
 
-def _remove_from_deployment(targets: Targets, uid: str) -> None:
+def _remove_from_deployment(targets: TargetServers, uid: str) -> None:
     """Remove the former member *uid* from the deployment folder, if there is one."""
     from multipaxos.cli.deployment.folder import Deployment
 
@@ -238,7 +238,7 @@ def _remove_from_deployment(targets: Targets, uid: str) -> None:
 
 
 def run_admin_request(
-    targets: Targets, request: Callable[[Value], T], *, is_read: bool = False
+    targets: TargetServers, request: Callable[[Value], T], *, is_read: bool = False
 ) -> T:
     """
     Run a *request* about the members or shared settings. If it is refused, add advice.
@@ -271,7 +271,7 @@ def _is_serving(store: Value) -> bool:
     return store.status().get("phase") == "serving"
 
 
-def _wait_until_voter(targets: Targets, uid: str, wait_seconds: float) -> None:
+def _wait_until_voter(targets: TargetServers, uid: str, wait_seconds: float) -> None:
     if not targets.as_json:
         click.echo(f"{uid} is added: waiting until it runs, has caught up, and votes", err=True)
 
@@ -291,7 +291,7 @@ def _wait_until_voter(targets: Targets, uid: str, wait_seconds: float) -> None:
     print_result(targets, f"done: {uid} votes", done=f"{uid} votes", uid=uid, votes=True)
 
 
-def _await_next_link(targets: Targets, uid: str, link: int, wait_seconds: float) -> None:
+def _await_next_link(targets: TargetServers, uid: str, link: int, wait_seconds: float) -> None:
     """Wait until a link after *link* is decided: until then the cluster may need *uid*."""
 
     def poll(store: Value) -> int | None:
@@ -309,7 +309,7 @@ def _await_next_link(targets: Targets, uid: str, link: int, wait_seconds: float)
 
 
 def _poll_members(
-    targets: Targets,
+    targets: TargetServers,
     poll: Callable[[Value], Any],
     wait_seconds: float,
     *,

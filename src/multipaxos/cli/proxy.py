@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from multipaxos.cli.cluster_access.connections import login_option_values
-from multipaxos.cli.cluster_access.targets import Targets, cluster_options, read_targets
+from multipaxos.cli.cluster_access.targets import TargetServers, cluster_options, read_targets
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.parameters import ParsedType, float_type, option
 from multipaxos.client.servers import Servers
@@ -74,7 +74,7 @@ def _address_or_path(text: str, option_name: str) -> Address | Path:
     ),
 )
 def proxy(
-    targets: Targets,
+    targets: TargetServers,
     listen: Address | Path,
     metrics: Address | None,
     log_format: str,
@@ -110,7 +110,7 @@ def proxy(
     click.get_current_context().exit(process.exit_code)
 
 
-def _connection_settings(targets: Targets) -> "ConnectionSettings":
+def _connection_settings(targets: TargetServers) -> "ConnectionSettings":
     from multipaxos.proxy.connection_settings import ConnectionSettings
 
     config = targets.config

@@ -23,7 +23,7 @@ from multipaxos.cli.cluster_access.statuses import (
     successful_statuses,
     voters_and_quorums,
 )
-from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.framework.entry_point import EXIT_NOT_DONE, BadInputError, CliFailureError
 from multipaxos.client import ClientError, OtherServerError, RefusedError
 from multipaxos.client.protocol.error_messages import with_phase_fields
@@ -50,7 +50,7 @@ PAUSE_SECONDS = 0.5
     "was replaced by a restore or recovery.",
 )
 @client_options
-def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
+def recover(targets: TargetServers, accept_loss: bool, force: bool) -> None:
     """
     Find the server with the newest state, and let it continue alone, as a new cluster.
 
@@ -177,7 +177,7 @@ def _refuse_if_removed(uid: str, status: Mapping[str, Any]) -> None:
 
 
 def _refuse_if_quorum_may_run(
-    survivor: Mapping[str, Any], targets: Targets, responses: StatusResponses
+    survivor: Mapping[str, Any], targets: TargetServers, responses: StatusResponses
 ) -> None:
     """Refuse if a quorum may be running, counting members that are frozen or refuse our login."""
     voters, quorums = voters_and_quorums([survivor])
@@ -212,14 +212,14 @@ def _describe_last_contact(survivor: Mapping[str, Any]) -> str:
     return f"It has not heard from {', or '.join(descriptions)}. " if descriptions else ""
 
 
-def _link_at(targets: Targets, uid: str) -> int:
+def _link_at(targets: TargetServers, uid: str) -> int:
     """Return the number of the newest link at server *uid*; 0 if it does not answer."""
     single_target = replace(targets, servers={uid: targets.servers[uid]})
     statuses = successful_statuses(fetch_target_statuses(single_target))
     return statuses[uid]["link"] if statuses else 0
 
 
-def record_successor(targets: Targets, successor: SuccessorChain) -> None:
+def record_successor(targets: TargetServers, successor: SuccessorChain) -> None:
     """
     Record the new chain, so that later commands and clients do not return to an earlier chain.
 
@@ -238,7 +238,7 @@ def record_successor(targets: Targets, successor: SuccessorChain) -> None:
             click.echo(f"The set-up does not name the new chain yet: {error}", err=True)
 
 
-def _force_new_cluster(targets: Targets, best: str, chain: str) -> str:
+def _force_new_cluster(targets: TargetServers, best: str, chain: str) -> str:
     """Start a new chain on server *best*, retrying until it has found its peers unresponsive."""
     server = targets.servers[best]
     deadline = time.monotonic() + RETRY_SECONDS_MAX

@@ -13,7 +13,7 @@ from multipaxos.cli.backup import STDIO_PATH, describe_backup
 from multipaxos.cli.cluster_access.connections import client_config, login_options
 from multipaxos.cli.cluster_access.liveness_probes import possibly_active_peers
 from multipaxos.cli.cluster_access.statuses import fetch_target_statuses, successful_statuses
-from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.framework.atomic_files import write_atomically
 from multipaxos.cli.framework.entry_point import BadInputError, as_bad_input
 from multipaxos.cli.framework.parameters import (
@@ -227,7 +227,7 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
                 f"Server {other} was already given a backup: {other_backup}. "
                 "Only one server may have one: remove that file first."
             )
-    responses = fetch_target_statuses(Targets.from_config(config, STATUS_TIMEOUT_SECONDS))
+    responses = fetch_target_statuses(TargetServers.from_config(config, STATUS_TIMEOUT_SECONDS))
     for other, answer in responses.items():
         if isinstance(answer, AuthenticationError):
             raise BadInputError(

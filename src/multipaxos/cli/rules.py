@@ -4,7 +4,7 @@ import click
 
 from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.statuses import fetch_member_statuses, successful_statuses
-from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.output import table_lines
 from multipaxos.cli.members import force_option, run_admin_request
@@ -18,7 +18,7 @@ DIGITS_MAX = 9
 @click.argument("words", metavar="[NAME VALUE]", nargs=-1)
 @force_option
 @client_options
-def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: bool) -> None:
+def rules(targets: TargetServers, change: str | None, words: tuple[str, ...], force: bool) -> None:
     """
     Show the cluster's rules: the settings that all servers must share.
 
@@ -55,7 +55,7 @@ def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: b
             )
 
 
-def _check_versions(targets: Targets, version: int) -> None:
+def _check_versions(targets: TargetServers, version: int) -> None:
     """Refuse a *version* of the state machine that some server's release does not support."""
     _, responses = fetch_member_statuses(targets)
     lacking = [

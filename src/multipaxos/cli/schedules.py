@@ -7,7 +7,7 @@ import click
 
 from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.requests import connect_for_request
-from multipaxos.cli.cluster_access.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, client_options
 from multipaxos.cli.framework.entry_point import EXIT_FAILED
 from multipaxos.cli.framework.output import format_local_time, table_lines
 from multipaxos.client import Value
@@ -69,7 +69,7 @@ class ScheduleStatus:
     help="Exit with code 1 if a last run has failed, or a run is over a minute overdue.",
 )
 @client_options
-def schedules(targets: Targets, prefix: str, check: bool) -> None:
+def schedules(targets: TargetServers, prefix: str, check: bool) -> None:
     """
     Show the schedules whose keys start with PREFIX, with their next and last runs.
 

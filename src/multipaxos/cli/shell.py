@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 import click
 
-from multipaxos.cli.cluster_access.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, client_options
 from multipaxos.cli.framework.entry_point import EXIT_FAILED, BadInputError, error_as_json
 from multipaxos.cli.repl.interpreter import Interpreter
 from multipaxos.text_file import standard_input, text_reader
@@ -13,7 +13,7 @@ from multipaxos.text_file import standard_input, text_reader
 
 @click.command(cls=ClientCommand)
 @client_options
-def shell(targets: Targets) -> None:
+def shell(targets: TargetServers) -> None:
     r"""
     Execute commands typed at a prompt, one per line.
 

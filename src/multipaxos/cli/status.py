@@ -31,7 +31,7 @@ from multipaxos.cli.cluster_access.statuses import (
     release_of,
     successful_statuses,
 )
-from multipaxos.cli.cluster_access.targets import Targets, cluster_options
+from multipaxos.cli.cluster_access.targets import TargetServers, cluster_options
 from multipaxos.cli.cluster_access.valkey_status import add_valkey_details, describe_valkey
 from multipaxos.cli.framework.entry_point import EXIT_FAILED, EXIT_NOT_DONE
 from multipaxos.cli.framework.output import COLUMN_GAP, open_console, table
@@ -51,7 +51,7 @@ VALUE_WIDTH_MIN = 10
 @click.argument("uids", metavar="[SERVER]...", nargs=-1)
 @click.option("--check", is_flag=True, help="Exit with code 3 if too few servers take part.")
 @cluster_options(timeout=timeout_option(default=2.0))
-def status(targets: Targets, uids: tuple[str, ...], check: bool) -> None:
+def status(targets: TargetServers, uids: tuple[str, ...], check: bool) -> None:
     """
     Show each server's log position, value, master, lease, proposals and release, or only SERVER's.
 

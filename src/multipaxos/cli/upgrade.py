@@ -2,7 +2,7 @@
 ``multipaxos upgrade``: show the progress of a rolling upgrade, and finalize it.
 
 A release is the software that a server runs. The version is that of the state machine, and is one
-of the cluster's rules (its replicated settings). ``Targets`` holds the servers to contact.
+of the cluster's rules (its replicated settings). ``TargetServers`` holds the servers to contact.
 """
 
 from collections.abc import Iterator, Mapping
@@ -20,7 +20,7 @@ from multipaxos.cli.cluster_access.statuses import (
     require_an_answer,
     successful_statuses,
 )
-from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.members import run_admin_request
 from multipaxos.cli.status import describe_releases, describe_unfinished_upgrade
 from multipaxos.client.member_list import NO_MEMBERS_MESSAGE
@@ -34,7 +34,7 @@ from multipaxos.client.member_list import NO_MEMBERS_MESSAGE
     help="Finish although some members do not answer. If they run an older release, they stop.",
 )
 @client_options
-def upgrade(targets: Targets, step: str | None, force: bool) -> None:
+def upgrade(targets: TargetServers, step: str | None, force: bool) -> None:
     """
     Show the servers' releases, the cluster's version, and the next step of an upgrade.
 

@@ -16,7 +16,7 @@ import click
 
 from multipaxos.cli.cluster_access.connections import login_option_values
 from multipaxos.cli.cluster_access.join_variables import uses_join_variables
-from multipaxos.cli.cluster_access.targets import Targets, cluster_options, read_targets
+from multipaxos.cli.cluster_access.targets import TargetServers, cluster_options, read_targets
 from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError, as_sentence
 from multipaxos.cli.framework.parameters import (
     FilePath,
@@ -137,7 +137,7 @@ def _parse_name(text: str, option_name: str) -> str:
     ),
 )
 def valkey(
-    targets: Targets,
+    targets: TargetServers,
     *,
     listen: Address,
     advertise: Address | None,
@@ -260,7 +260,7 @@ async def _run_keeper(options: "KeeperOptions", log: "PrintedLog", *, only_check
         await process.run()
 
 
-def _command_line(targets: Targets) -> str:
+def _command_line(targets: TargetServers) -> str:
     """Return a command line that selects the same Valkey from any working directory."""
     parameters = click.get_current_context().params
     # --via names the cluster's servers to contact, possibly as URLs.
@@ -286,7 +286,7 @@ def _command_line(targets: Targets) -> str:
 class _Connector:
     """Connects to the cluster's servers (the targets), with the last valid configuration files."""
 
-    def __init__(self, initial: Targets) -> None:
+    def __init__(self, initial: TargetServers) -> None:
         self._targets = initial
         self._parameters = click.get_current_context().params
 
@@ -306,7 +306,7 @@ class _Connector:
         return self._targets.servers != before
 
 
-async def _connect(targets: Targets) -> AsyncValue:
+async def _connect(targets: TargetServers) -> AsyncValue:
     config = targets.config
     tls = config.tls or TlsFiles()
     scheme = "redis" if config.tls is None else "rediss"

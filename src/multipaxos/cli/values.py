@@ -2,7 +2,7 @@
 The CLI commands that read and change values: set, get, cas, delete and execute.
 
 Each executes one command of the state machine, like the client library's method of the same name.
-Without a key, they address a single register that needs no key. ``Targets`` holds the common
+Without a key, they address a single register that needs no key. ``TargetServers`` holds the common
 options: which servers to contact, and how to print the result.
 """
 
@@ -17,7 +17,7 @@ from multipaxos.cli.cluster_access.printing import (
     print_write_result,
 )
 from multipaxos.cli.cluster_access.requests import connect_for_request, execute_any, execute_for_key
-from multipaxos.cli.cluster_access.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, client_options
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.parameters import quote_truncated
 from multipaxos.cli.framework.result_formatting import result_lines, value_lines
@@ -31,7 +31,7 @@ from multipaxos.machines.json_values import result_to_json
 @click.option("--nx", is_flag=True, help="Set the key only if it does not exist.")
 @click.option("--xx", is_flag=True, help="Set the key only if it exists.")
 @client_options
-def set(targets: Targets, arguments: tuple[str, ...], nx: bool, xx: bool) -> None:  # noqa: A001
+def set(targets: TargetServers, arguments: tuple[str, ...], nx: bool, xx: bool) -> None:  # noqa: A001
     """
     Set the value of KEY, or the one without a key.
 
@@ -65,7 +65,7 @@ def set(targets: Targets, arguments: tuple[str, ...], nx: bool, xx: bool) -> Non
 @click.option("--stale", is_flag=True, help="Read what one server has, even if it is out of date.")
 @click.option("--raw", is_flag=True, help="Print the exact bytes, without a newline.")
 @client_options
-def get(targets: Targets, key: str | None, stale: bool, raw: bool) -> None:
+def get(targets: TargetServers, key: str | None, stale: bool, raw: bool) -> None:
     """
     Read the value of KEY, or the one without a key.
 
@@ -105,7 +105,7 @@ def get(targets: Targets, key: str | None, stale: bool, raw: bool) -> None:
         click.echo(f"stale: {source}; a newer value may exist", err=True)
 
 
-def _print(targets: Targets, raw: bool, **fields: Any) -> None:
+def _print(targets: TargetServers, raw: bool, **fields: Any) -> None:
     value = fields["value"]
     if value is None and not targets.as_json:
         if fields["key"] is None:
@@ -126,7 +126,7 @@ def _print(targets: Targets, raw: bool, **fields: Any) -> None:
 @click.argument("arguments", metavar="[KEY] [EXPECTED] NEW", nargs=-1, required=True)
 @click.option("--absent", is_flag=True, help="Set NEW only if there is no value yet.")
 @client_options
-def cas(targets: Targets, arguments: tuple[str, ...], absent: bool) -> None:
+def cas(targets: TargetServers, arguments: tuple[str, ...], absent: bool) -> None:
     """
     Set the value, or the value of KEY, to NEW if it is EXPECTED: an atomic compare-and-set.
 
@@ -158,7 +158,7 @@ def cas(targets: Targets, arguments: tuple[str, ...], absent: bool) -> None:
 @click.command(cls=ClientCommand)
 @click.argument("keys", metavar="KEY...", nargs=-1, required=True)
 @client_options
-def delete(targets: Targets, keys: tuple[str, ...]) -> None:
+def delete(targets: TargetServers, keys: tuple[str, ...]) -> None:
     """
     Delete KEYs, all in one step.
 
@@ -183,7 +183,7 @@ def delete(targets: Targets, keys: tuple[str, ...]) -> None:
 @click.argument("command")
 @click.argument("arguments", metavar="[ARGUMENT]...", nargs=-1)
 @client_options
-def execute(targets: Targets, command: str, arguments: tuple[str, ...]) -> None:
+def execute(targets: TargetServers, command: str, arguments: tuple[str, ...]) -> None:
     """
     Execute any COMMAND of the servers' state machine, such as INCR, MGET, KEYS, or your own.
 

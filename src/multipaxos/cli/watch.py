@@ -8,7 +8,7 @@ import click
 
 from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.requests import connect_for_request
-from multipaxos.cli.cluster_access.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, client_options
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.parameters import number_option
 from multipaxos.cli.framework.result_formatting import quote_string
@@ -27,7 +27,9 @@ COUNT_MAX = 999_999_999
     help="Stop after N changes. Default: run until Ctrl+C.",
 )
 @client_options
-def watch(targets: Targets, key: str | None, prefix: str | None, count_max: int | None) -> None:
+def watch(
+    targets: TargetServers, key: str | None, prefix: str | None, count_max: int | None
+) -> None:
     """
     Print each new value of KEY, or all new values.
 
@@ -53,7 +55,7 @@ def print_changes(
     key: str | None,
     *,
     prefix: str | None = None,
-    targets: Targets,
+    targets: TargetServers,
     count_max: int | None = None,
 ) -> None:
     """Print the changes that the client *store* sees from now on, at most *count_max* if given."""
@@ -70,7 +72,7 @@ def print_changes(
                 return
 
 
-def _print(change: Change, targets: Targets) -> None:
+def _print(change: Change, targets: TargetServers) -> None:
     if change.missed and not targets.as_json:
         advice = "read again what you rely on"
         if _has_value(change):

@@ -25,7 +25,7 @@ from multipaxos.front_end.commands.actions import (
     QueuedActions,
     ServeProxyMessages,
     SetClientState,
-    StreamChanges,
+    StreamKeyChanges,
     Subscribe,
     WatchKeys,
 )
@@ -107,7 +107,7 @@ class ProxyClientSession(BackEndSession):
         client_state = self._request_input.client_state
         dispatcher = self._connection.dispatcher
         match action:
-            case Propose(encoding=None) | StreamChanges() | ServeProxyMessages():
+            case Propose(encoding=None) | StreamKeyChanges() | ServeProxyMessages():
                 # These extensions of the Redis protocol are for our own client library and proxies.
                 dispatcher.send(SERVER_ONLY_ERROR)
             case Propose(command=command) if (

@@ -7,7 +7,7 @@ from threading import Event, Thread
 import click
 
 from multipaxos.cli.cluster_access.failures import NoResultError
-from multipaxos.cli.cluster_access.targets import EXPLANATION_SECONDS_MAX, Targets
+from multipaxos.cli.cluster_access.targets import EXPLANATION_SECONDS_MAX, TargetServers
 from multipaxos.cli.framework.entry_point import EXIT_USAGE, BadInputError
 from multipaxos.client import ClientError, CommandError, Value
 from multipaxos.client.protocol.error_messages import ErrorKind, classify_error, with_phase_fields
@@ -17,7 +17,7 @@ HINT_DELAY_SECONDS = 1.0
 
 
 @contextmanager
-def explain_long_wait(targets: Targets) -> Iterator[None]:
+def explain_long_wait(targets: TargetServers) -> Iterator[None]:
     """If the block takes long, ask a server why, and tell the user on standard error."""
     is_done = Event()
 

@@ -6,11 +6,11 @@ from typing import Any, NoReturn
 import click
 
 from multipaxos.chain.links import Chosen
-from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.framework.entry_point import EXIT_NOT_DONE, CliFailureError, OutputLostError
 
 
-def print_result(targets: Targets, line: str | bytes, *, done: str, **fields: Any) -> None:
+def print_result(targets: TargetServers, line: str | bytes, *, done: str, **fields: Any) -> None:
     """
     Print *line*, or *fields* as JSON. Bytes get no newline.
 
@@ -25,7 +25,9 @@ def print_result(targets: Targets, line: str | bytes, *, done: str, **fields: An
         raise OutputLostError(error, what=f"{done}. This") from error
 
 
-def print_write_result(targets: Targets, chosen: Chosen, key: str | None, *, why_not: str) -> None:
+def print_write_result(
+    targets: TargetServers, chosen: Chosen, key: str | None, *, why_not: str
+) -> None:
     """Print that the committed write *chosen* took effect, or report *why_not* and exit with 3."""
     if chosen.result or targets.as_json:
         line = f"done: link {chosen.link}"
@@ -35,7 +37,7 @@ def print_write_result(targets: Targets, chosen: Chosen, key: str | None, *, why
         exit_as_not_done(targets, f"{why_not}, as of link {chosen.link}")
 
 
-def exit_as_not_done(targets: Targets, why: str) -> NoReturn:
+def exit_as_not_done(targets: TargetServers, why: str) -> NoReturn:
     """Exit with code 3 and the message *why*, unless the result was printed as JSON."""
     if targets.as_json:
         raise click.exceptions.Exit(EXIT_NOT_DONE)

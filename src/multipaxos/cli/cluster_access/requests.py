@@ -6,7 +6,7 @@ from contextlib import contextmanager, nullcontext
 from multipaxos.chain.links import Chosen
 from multipaxos.cli.cluster_access.failures import NoResultError, to_cli_error, warn_on_interrupt
 from multipaxos.cli.cluster_access.hints import explain_key_errors, explain_long_wait, usage_hint
-from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.framework.entry_point import EXIT_USAGE, BadInputError
 from multipaxos.client import ClientError, Value
 from multipaxos.client.calls import chosen_or_raise
@@ -14,7 +14,7 @@ from multipaxos.client.protocol.error_messages import ErrorKind, classify_error
 from multipaxos.machines.texts import byte_length, from_python_string
 
 
-def check_arguments(targets: Targets, *arguments: str) -> None:
+def check_arguments(targets: TargetServers, *arguments: str) -> None:
     """Raise BadInputError for arguments that the servers in *targets* would refuse."""
     for argument in arguments:
         try:
@@ -30,7 +30,7 @@ def check_arguments(targets: Targets, *arguments: str) -> None:
 
 @contextmanager
 def connect_for_request(
-    targets: Targets,
+    targets: TargetServers,
     *arguments: str,
     key: str | None = None,
     is_read: bool = False,
@@ -53,7 +53,7 @@ def connect_for_request(
 
 
 def execute_for_key(
-    targets: Targets, key: str | None, *command: str, is_read: bool = False
+    targets: TargetServers, key: str | None, *command: str, is_read: bool = False
 ) -> Chosen:
     """Execute a *command* on *key*; return its log position and its result, as a ``Chosen``."""
     with connect_for_request(targets, *command, key=key, is_read=is_read) as store:
@@ -61,7 +61,7 @@ def execute_for_key(
 
 
 def execute_any(
-    targets: Targets, store: Value, command: Sequence[str], *, hint: str = ""
+    targets: TargetServers, store: Value, command: Sequence[str], *, hint: str = ""
 ) -> Chosen:
     """Execute any *command*. Add its syntax to a usage error, or *hint* if it is unknown."""
     name = command[0].upper()

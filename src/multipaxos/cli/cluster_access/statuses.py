@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 from composable_paxos import Quorums
 from multipaxos.chain.successor_chains import SuccessorChain, origin_of
 from multipaxos.cli.cluster_access.failures import to_cli_error
-from multipaxos.cli.cluster_access.targets import Targets, TargetServer
+from multipaxos.cli.cluster_access.targets import TargetServer, TargetServers
 from multipaxos.client import Client, ClientError, Identity, NotReachableError
 from multipaxos.client.discovery.chain_record import ChainRecord
 from multipaxos.configuration.address import parse_address
@@ -63,7 +63,7 @@ def voters_and_quorums(statuses: Iterable[Mapping[str, Any]]) -> tuple[list[str]
     return voters, quorums_of(voters, Rules(sessions_max=1, **sizes))
 
 
-def fetch_target_statuses(targets: Targets) -> StatusResponses:
+def fetch_target_statuses(targets: TargetServers) -> StatusResponses:
     """Query all target servers in parallel; return each server's status or error by name."""
 
     def fetch(client: Client) -> dict[str, Any] | ClientError:
@@ -118,7 +118,7 @@ def has_vote(status: Mapping[str, Any]) -> bool:
     return status["phase"] in ("serving", "cut off")
 
 
-def fetch_member_statuses(targets: Targets) -> tuple[Targets, StatusResponses]:
+def fetch_member_statuses(targets: TargetServers) -> tuple[TargetServers, StatusResponses]:
     """Return the statuses of all servers by uid, also of members that the configuration lacks."""
     initial_responses = fetch_target_statuses(targets)
     # The user may have named servers by HOST:PORT.
@@ -150,7 +150,7 @@ def fetch_member_statuses(targets: Targets) -> tuple[Targets, StatusResponses]:
     return targets, mark_obsolete_chains(responses, targets.chain_record())
 
 
-def fetch_cluster_status(targets: Targets) -> tuple[Targets, StatusResponses]:
+def fetch_cluster_status(targets: TargetServers) -> tuple[TargetServers, StatusResponses]:
     """
     Like :func:`fetch_member_statuses`, but with an entry for every voter.
 

@@ -61,7 +61,7 @@ class TargetServer(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Targets:
+class TargetServers:
     """
     The *servers* that a command contacts, by uid, or by address if the user gave an address.
 
@@ -227,7 +227,7 @@ class ClientCommand(click.Command):
 
 def read_targets(
     config_path: Path | None, via: str | None, timeout_seconds: float, *, as_json: bool = False
-) -> Targets:
+) -> TargetServers:
     """Return the targets for these options and the current command's login options."""
     # The servers may also come from the configuration of Patroni (PostgreSQL's failover manager),
     # or from the environment variables of multipaxos.join(), such as MULTIPAXOS_PEERS.
@@ -236,11 +236,11 @@ def read_targets(
         via = config.patroni.hosts
     if via is not None:
         config = apply_url_settings(config, parse_via(via))
-    return Targets.from_config(config, timeout_seconds, via, as_json=as_json)
+    return TargetServers.from_config(config, timeout_seconds, via, as_json=as_json)
 
 
 def cluster_options(*, timeout: Callable[[F], F], has_json: bool = True) -> Callable[[F], F]:
-    """Return a decorator that adds the options of client commands, as one :class:`Targets`."""
+    """Return a decorator that adds the options of client commands, as one :class:`TargetServers`."""
 
     def decorate(command: F) -> F:
         @wraps(command)

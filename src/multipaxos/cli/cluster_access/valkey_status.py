@@ -20,7 +20,7 @@ from multipaxos.cli.cluster_access.statuses import (
     newest_status,
     successful_statuses,
 )
-from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.client import ClientError
 from multipaxos.valkey.deletion_recovery import advice_from_notice
 from multipaxos.valkey.errors import FormatError
@@ -38,7 +38,7 @@ HEARTBEAT_SECONDS = 0.7
 """The primary rewrites the log head at least this often."""
 
 
-def add_valkey_details(responses: StatusResponses, targets: Targets) -> StatusResponses:
+def add_valkey_details(responses: StatusResponses, targets: TargetServers) -> StatusResponses:
     """Add sizes and keepers to each Valkey in the statuses, if the servers (*targets*) reply."""
     statuses = successful_statuses(responses)
     if not statuses:
@@ -104,7 +104,9 @@ def _describe_keeper(keeper: Mapping[str, Any]) -> str:
     return description
 
 
-def _read_valkey_status(targets: Targets, keys: StorageKeys, space: ClusterSpace) -> dict[str, Any]:
+def _read_valkey_status(
+    targets: TargetServers, keys: StorageKeys, space: ClusterSpace
+) -> dict[str, Any]:
     with targets.connect() as store:
         values = store.get_many(keys.head, keys.deletion_notice, *keys.reports)
         encoded_head, deletion_notice, *encoded_reports = values

@@ -13,7 +13,7 @@ import click
 
 from multipaxos.cli.cluster_access.connections import client_config
 from multipaxos.cli.cluster_access.statuses import StatusResponses, fetch_cluster_status
-from multipaxos.cli.cluster_access.targets import TIMEOUT_SECONDS, Targets
+from multipaxos.cli.cluster_access.targets import TIMEOUT_SECONDS, TargetServers
 from multipaxos.cli.deployment import file_contents
 from multipaxos.cli.deployment.folder import Deployment, read_file
 from multipaxos.cli.deployment.revisions import descends_from
@@ -50,7 +50,7 @@ class Hosts:
     def statuses(self) -> StatusResponses:
         """Fetch the status of each server."""
         config = client_config(self.deployment.folder / file_contents.CONFIG)
-        _, responses = fetch_cluster_status(Targets.from_config(config, TIMEOUT_SECONDS))
+        _, responses = fetch_cluster_status(TargetServers.from_config(config, TIMEOUT_SECONDS))
         return responses
 
     def run_installer(self, name: str, *options: str) -> int:

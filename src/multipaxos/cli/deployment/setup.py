@@ -20,7 +20,7 @@ from multipaxos.chain.successor_chains import origin_of
 from multipaxos.cli.cluster_access.connections import client_config
 from multipaxos.cli.cluster_access.liveness_probes import accepts_connections
 from multipaxos.cli.cluster_access.statuses import StatusResponses, fetch_target_statuses
-from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.deployment import file_contents, kubernetes
 from multipaxos.cli.deployment.config import ServerConfigs
 from multipaxos.cli.deployment.folder import Deployment, read_file
@@ -205,7 +205,7 @@ def _serving_among(uids: Sequence[str], deployment: Deployment) -> dict[str, str
     if servers:
         with suppress(ConfigError):  # Without the password, no status can be fetched.
             config = client_config(deployment.folder / file_contents.CONFIG)
-            targets = Targets.from_config(config, STATUS_TIMEOUT_SECONDS, ",".join(servers))
+            targets = TargetServers.from_config(config, STATUS_TIMEOUT_SECONDS, ",".join(servers))
             responses = fetch_target_statuses(targets)
     serving = {}
     for uid, server in servers.items():

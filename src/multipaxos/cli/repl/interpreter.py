@@ -11,7 +11,7 @@ from multipaxos.cli.cluster_access.hints import explain_key_errors
 from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.requests import check_arguments, execute_any
 from multipaxos.cli.cluster_access.statuses import fetch_cluster_status, successful_statuses
-from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.framework.entry_point import EXIT_FAILED, EXIT_NOT_DONE, BadInputError
 from multipaxos.cli.framework.output import open_console
 from multipaxos.cli.framework.result_formatting import result_lines
@@ -33,7 +33,7 @@ SHELL_USAGES: Mapping[str, str] = {
 class Interpreter:
     """Executes lines through the client *store*. *targets* has the servers and the CLI options."""
 
-    def __init__(self, targets: Targets, store: Value) -> None:
+    def __init__(self, targets: TargetServers, store: Value) -> None:
         self.targets = targets
         self.store = store
         self.console = open_console()

@@ -273,7 +273,7 @@ class ReadStale:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StreamChanges:
+class StreamKeyChanges:
     """
     Dedicate the connection to the changes in *database*, for our etcd-style MULTIPAXOS WATCH.
 
@@ -370,7 +370,7 @@ Action: TypeAlias = (
     | BlockOnKeys
     | RunScript
     | Subscribe
-    | StreamChanges
+    | StreamKeyChanges
     | WatchKeys
     | Quit
     | ServeProxyMessages

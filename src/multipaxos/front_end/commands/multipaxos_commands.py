@@ -25,7 +25,7 @@ from multipaxos.front_end.commands.actions import (
     ReadStale,
     ServeProxyMessages,
     SetClientState,
-    StreamChanges,
+    StreamKeyChanges,
 )
 from multipaxos.front_end.commands.command_table import (
     CommandRequest,
@@ -224,7 +224,7 @@ def _watch(request: CommandRequest) -> Action:
     )
     decoded = decode_arguments(arguments, request.config)
     watch = partial(
-        StreamChanges,
+        StreamKeyChanges,
         position=position,
         database=request.client_state.database,
         # The register is the state machine whose commands may omit the key.

@@ -28,7 +28,7 @@ from multipaxos.front_end.commands.actions import (
     RunScript,
     ServeProxyMessages,
     SetClientState,
-    StreamChanges,
+    StreamKeyChanges,
     Subscribe,
     SubscriptionKind,
     WatchKeys,
@@ -63,11 +63,11 @@ def authorize(  # noqa: C901 - a case for each action
             raise_if_refused(rights.refusal(command, machine))
         case WatchKeys(keys=keys):
             raise_if_refused(rights.refusal_of_stored_keys(keys, reads=True))
-        case StreamChanges(key=str(key)):
+        case StreamKeyChanges(key=str(key)):
             # A key is stored with a prefix that identifies its database.
             stored_key = qualify_key(action.database, key)
             raise_if_refused(rights.refusal_of_stored_keys([stored_key], reads=True))
-        case StreamChanges(prefix=prefix):
+        case StreamKeyChanges(prefix=prefix):
             raise_if_refused(rights.refusal_of_databases([action.database]))
             raise_if_refused(rights.refusal_of_prefix(prefix, reads=True))
             # A change that is not tied to one key is shown only to users who may read all keys.

@@ -24,7 +24,7 @@ from multipaxos.front_end.commands.actions import (
     RunScript,
     ServeProxyMessages,
     SetClientState,
-    StreamChanges,
+    StreamKeyChanges,
     Subscribe,
     WatchKeys,
 )
@@ -70,7 +70,7 @@ TOO_MUCH_QUEUED = resp.error(
     "do nothing"
 )
 
-_FORBIDDEN_ACTIONS = LogIn, Subscribe, StreamChanges, Quit, ServeProxyMessages
+_FORBIDDEN_ACTIONS = LogIn, Subscribe, StreamKeyChanges, Quit, ServeProxyMessages
 """
 The actions that are not allowed in a transaction, such as a login, a subscription to channels or to
 key changes, or a batch of requests from our Redis proxy.

@@ -64,7 +64,7 @@ that exceeds it is disconnected, as in Redis.
 """
 UNDELIVERED_BYTES_MAX = 128 * 2**20
 """If more bytes of messages than this wait for delivery, all subscribers are disconnected."""
-SUBSCRIPTION_COST_NS = 1000
+SUBSCRIPTION_CHECK_NS = 1000
 """The estimated time, in nanoseconds, of checking one subscription or pattern."""
 TIME_SLICE_NS = 2_000_000
 """
@@ -185,10 +185,10 @@ class Channels:
             subscribers = self.subscribers[kind].get(channel) if pattern is None else None
             if pattern in self._matchers:
                 matches, ns_per_character = self._matchers[pattern]
-                cost_ns += SUBSCRIPTION_COST_NS + ns_per_character * len(name)
+                cost_ns += SUBSCRIPTION_CHECK_NS + ns_per_character * len(name)
                 subscribers = self.subscribers[PATTERN][pattern] if matches(name) else None
             if subscribers:
-                cost_ns += SUBSCRIPTION_COST_NS * len(subscribers)
+                cost_ns += SUBSCRIPTION_CHECK_NS * len(subscribers)
                 subscriptions += [
                     (subscriber, pattern)
                     for subscriber in subscribers

@@ -12,7 +12,7 @@ import click
 from twisted.internet.task import LoopingCall
 from typing_extensions import override
 
-from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.client import ClientError
 from multipaxos.configuration.config import Config, ConfigError
 from multipaxos.instruments.cli.cluster_children import ChildServers
@@ -120,7 +120,7 @@ class _LabControlledServers(ChildServers):
 
     def _set_value(self, uid: str, value: str) -> str:
         # The options for a client that contacts only this server.
-        targets = Targets.from_config(self._config, REQUEST_TIMEOUT_SECONDS, uid)
+        targets = TargetServers.from_config(self._config, REQUEST_TIMEOUT_SECONDS, uid)
         arguments = value.split(maxsplit=1) if self._has_keys else [value]
         started_at = time.monotonic()
         try:

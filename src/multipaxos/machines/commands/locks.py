@@ -20,7 +20,7 @@ from itertools import accumulate
 
 from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.keyspace import lock_records
-from multipaxos.machines.keyspace.cost import ESCAPE_COST, MATCHED_KEY_COST, cost_to_copy
+from multipaxos.machines.keyspace.cost import ESCAPE_COST, PATTERN_MATCH_COST, cost_to_copy
 from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     ATTACHED,
@@ -296,7 +296,7 @@ def _has_token_counter(keyspace: Keyspace, key: str) -> bool:
 
 
 def _read_queue_entry(keyspace: Keyspace, queue_key: str, name: str) -> str:
-    keyspace.add_cost(MATCHED_KEY_COST + len(queue_key))
+    keyspace.add_cost(PATTERN_MATCH_COST + len(queue_key))
     return _read_string(keyspace, keyspace.encoding.append_suffix(queue_key, f"/{name}"))
 
 

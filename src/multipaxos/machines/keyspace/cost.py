@@ -17,7 +17,7 @@ from multipaxos.machines.state_machine import Failure
 
 KEY_COST = 600
 """The cost of visiting a key."""
-MATCHED_KEY_COST = 500
+PATTERN_MATCH_COST = 500
 """The extra cost, in estimated nanoseconds, for a key that matches a pattern and must be sorted."""
 NON_ASCII_COST = 6
 """The cost per character of encoding a non-ASCII string as bytes, or of decoding it."""

@@ -18,8 +18,8 @@ from multipaxos.machines import texts
 from multipaxos.machines.keyspace.cost import (
     ESCAPE_COST,
     KEY_COST,
-    MATCHED_KEY_COST,
     PAGE_COST,
+    PATTERN_MATCH_COST,
     cost_to_copy,
 )
 from multipaxos.machines.keyspace.database_selection import DatabaseSelection
@@ -444,7 +444,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         key_index = build_key_index(entries) if self.key_index is None else self.key_index
         surviving: dict[str, Entry] = {}
         for key, entry in preserved(self.time, entries, key_index.keys, self.encoding):
-            cost = KEY_COST + MATCHED_KEY_COST + len(value_at_time(0, entry) or "")
+            cost = KEY_COST + PATTERN_MATCH_COST + len(value_at_time(0, entry) or "")
             self.add_cost(0 if key in surviving else cost)
             surviving[key] = entry
         if self.encoding.flush_preserves_valkeys:
@@ -468,11 +468,11 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
     def _valid_valkeys(self, valkeys: ValkeyIndex) -> ValkeyIndex:
         """Return *valkeys* without application keys that only resemble a Valkey server's data."""
         self.add_cost(PAGE_COST * len(valkeys.sizes))
-        valid_names = valkeys.valid_names(self.time)
-        if len(valid_names) == len(valkeys.sizes):
+        valid_valkey_names = valkeys.valid_valkey_names(self.time)
+        if len(valid_valkey_names) == len(valkeys.sizes):
             return valkeys
-        self.add_cost((KEY_COST + MATCHED_KEY_COST) * len(valkeys.entries))
-        return valkeys.restricted_to(valid_names)
+        self.add_cost((KEY_COST + PATTERN_MATCH_COST) * len(valkeys.entries))
+        return valkeys.restricted_to(valid_valkey_names)
 
     def undo(self) -> None:
         """Roll back the writes in the undo log."""

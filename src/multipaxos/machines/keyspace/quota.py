@@ -118,7 +118,9 @@ class SizedState:
 
     def has_valkey(self, databases: Iterable[int], time: int) -> bool:
         """Return whether any of *databases* stores the data of a Valkey server."""
-        return any(self.key_index_of(database).valkeys.valid_names(time) for database in databases)
+        return any(
+            self.key_index_of(database).valkeys.valid_valkey_names(time) for database in databases
+        )
 
 
 def measure_state(state: State) -> SizedState:

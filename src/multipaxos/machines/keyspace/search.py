@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from itertools import compress, filterfalse, islice
 
 from multipaxos.machines import texts
-from multipaxos.machines.keyspace.cost import ESCAPE_COST, KEY_COST, MATCHED_KEY_COST
+from multipaxos.machines.keyspace.cost import ESCAPE_COST, KEY_COST, PATTERN_MATCH_COST
 from multipaxos.machines.keyspace.incremental_scan import (
     KEYS_PER_STEP,
     ScanIndex,
@@ -51,7 +51,7 @@ class KeySearch(WorkingCopy):
             candidates = [*filter_by_checksum(checksum_range, batch)]
             matched = compress(candidates, map(matches, self.as_latin1(candidates)))
             live_keys = [key for key in matched if self.raw_value(key) is not None]
-            self.add_cost(MATCHED_KEY_COST * len(live_keys))
+            self.add_cost(PATTERN_MATCH_COST * len(live_keys))
             yield live_keys
 
     def as_latin1(self, keys: list[str]) -> list[str]:

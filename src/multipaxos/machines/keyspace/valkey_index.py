@@ -54,7 +54,7 @@ class ValkeyIndex(NamedTuple):
         sizes = self.sizes.set(name, size) if size else self.sizes.delete(name)
         return ValkeyIndex(entries, sizes)
 
-    def valid_names(self, time: int) -> set[str]:
+    def valid_valkey_names(self, time: int) -> set[str]:
         """Return the names that have a valid head at *time*."""
         return {name for name in self.sizes if self._has_signature(name, time)}
 

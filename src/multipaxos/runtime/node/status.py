@@ -148,7 +148,7 @@ def stored_valkeys(replica: BaseReplicatedValue) -> list[dict[str, Any]]:
     return [
         {"name": name, "database": number, "bytes": valkeys.sizes[name]}
         for number, valkeys in indexes.items()
-        for name in sorted(valkeys.valid_names(replica.snapshot.time))
+        for name in sorted(valkeys.valid_valkey_names(replica.snapshot.time))
     ]
 
 

@@ -13,7 +13,7 @@ from math import inf
 from typing import NamedTuple
 
 from multipaxos.front_end.commands.actions import SubscriptionKind
-from multipaxos.front_end.port.channels import SUBSCRIPTION_COST_NS, TIME_SLICE_NS
+from multipaxos.front_end.port.channels import SUBSCRIPTION_CHECK_NS, TIME_SLICE_NS
 from multipaxos.loop.reactor import Scheduler, Timeout
 from multipaxos.machines.texts import as_latin1
 from multipaxos.machines.texts.patterns import cost_to_compile, cost_to_match, matcher
@@ -116,7 +116,7 @@ class ClusterSubscribers:
                     cost += cost_to_compile(glob)
                     report.matchers[pattern] = matcher(glob), cost_to_match(glob)[1]
                 matches, cost_per_character = report.matchers[pattern]
-                cost += SUBSCRIPTION_COST_NS + cost_per_character * len(name)
+                cost += SUBSCRIPTION_CHECK_NS + cost_per_character * len(name)
                 if matches(name):
                     receivers += count
         yield receivers

@@ -9,7 +9,7 @@ from multipaxos.front_end.commands.actions import (
     InvalidCommandError,
     LocalCommand,
     ReadStale,
-    StreamChanges,
+    StreamKeyChanges,
 )
 from multipaxos.front_end.commands.command_table import parse_bounded_int, raise_if_refused
 from multipaxos.front_end.commands.script_sources import SourceCache
@@ -29,7 +29,7 @@ def reads_local_data(action: Action) -> bool:
     """Return whether *action* reads this server's local data, without asking its peers."""
     export_commands = ("MULTIPAXOS|HISTORY", "MULTIPAXOS|BACKUP")
     is_export = isinstance(action, LocalCommand) and action.name in export_commands
-    return is_export or isinstance(action, ReadStale | StreamChanges)
+    return is_export or isinstance(action, ReadStale | StreamKeyChanges)
 
 
 def admin_reply(query: LocalCommand, server: Node, rights: Rights) -> resp.Reply:

@@ -19,7 +19,7 @@ from multipaxos.front_end.commands.actions import (
     ReadStale,
     ServeProxyMessages,
     SetClientState,
-    StreamChanges,
+    StreamKeyChanges,
     Subscribe,
     WatchKeys,
 )
@@ -124,7 +124,7 @@ class ServerSession(BackEndSession):
                 self._backups.serve(arguments)
             case ReadStale(command=command):
                 self._read_stale(command)
-            case StreamChanges():
+            case StreamKeyChanges():
                 self._watch(action)
             case _:
                 connection.dispatcher.perform(action)
@@ -228,7 +228,7 @@ class ServerSession(BackEndSession):
             output.send(resp.error(f"OTHER server {node.uid} of cluster {node.cluster}"))
             self._connection.close()
 
-    def _watch(self, watch: StreamChanges) -> None:
+    def _watch(self, watch: StreamKeyChanges) -> None:
         connection = self._connection
         node = self._node
 
@@ -245,7 +245,7 @@ class ServerSession(BackEndSession):
                 node.change_log.compute_in_steps(), callback
             )
 
-    def _start_feed(self, watch: StreamChanges) -> None:
+    def _start_feed(self, watch: StreamKeyChanges) -> None:
         node = self._node
         port = self._back_end.port
         output = self._connection.output

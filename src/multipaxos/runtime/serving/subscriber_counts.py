@@ -12,7 +12,7 @@ from multipaxos.front_end.port.channels import (
     CHANNEL,
     PATTERN,
     SHARD,
-    SUBSCRIPTION_COST_NS,
+    SUBSCRIPTION_CHECK_NS,
     Channels,
     may_read,
 )
@@ -140,7 +140,7 @@ def _list_channels(
     for channel in subscribers.names(kind):
         name = as_latin1(channel)  # One character per byte, as patterns match bytes.
         conversion_cost = 1 if name is channel else ESCAPE_COST
-        cost += SUBSCRIPTION_COST_NS + conversion_cost * len(name)
+        cost += SUBSCRIPTION_CHECK_NS + conversion_cost * len(name)
         cost += cost_per_character * len(name)
         if cost > QUICK_COST_MAX:
             return resp.error("REFUSED there are too many channels to list: use PUBSUB NUMSUB")

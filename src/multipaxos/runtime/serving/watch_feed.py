@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.actions import StreamChanges
+from multipaxos.front_end.commands.actions import StreamKeyChanges
 from multipaxos.loop.reactor import Scheduler, Timeout
 from multipaxos.machines.json_values import to_json_value
 from multipaxos.machines.keyspace.cost import ESCAPE_COST
@@ -58,7 +58,7 @@ class WatchFeed:
     """
 
     log: ChangeLog
-    watch: StreamChanges
+    watch: StreamKeyChanges
     clock: Scheduler
     instance: Callable[[], int]
     """Returns the number of the next link that this server will apply."""

@@ -209,11 +209,13 @@ class FileStorage(ABC):
         with suppress(OSError):
             # Make the path absolute, because the program may change its working directory later.
             self.directory = self.directory.absolute()
-        self.path = self.named_path = self.directory / f"{self.uid}{STATE_FILE_SUFFIXES[self.kind]}"
+        self.path = self.unresolved_path = (
+            self.directory / f"{self.uid}{STATE_FILE_SUFFIXES[self.kind]}"
+        )
         """
-        *named_path* is the state file's path in the state directory.
+        *unresolved_path* is the state file's path in the state directory.
 
-        *path* is the file's real location. The two differ if *named_path* is a symbolic link.
+        *path* is the file's real location. The two differ if *unresolved_path* is a symbolic link.
         """
         self.identity = FileIdentity(
             format=FORMAT_WITHOUT_QUOTA,
@@ -382,7 +384,7 @@ class FileStorage(ABC):
         Raise StorageError if there is a file of a kind that cannot be converted.
         """
         for kind, suffix in STATE_FILE_SUFFIXES.items():
-            other = self.named_path.with_suffix(suffix)
+            other = self.unresolved_path.with_suffix(suffix)
             if kind == self.kind or not self.files.exists(other):
                 continue
             for storage in self.converts:
@@ -438,7 +440,7 @@ class FileStorage(ABC):
         assert old._state is not None
         self._resume_from(old._state, old.saves, history)
         try:
-            self.files.rename(old.named_path, Path(f"{old.named_path}.old"))
+            self.files.rename(old.unresolved_path, Path(f"{old.unresolved_path}.old"))
             self.files.sync_directory(self.directory)
         except OSError as error:
             raise self._save_error(error) from error
@@ -491,7 +493,7 @@ class FileStorage(ABC):
             setting = directory_setting(self.identity.cluster)
             advice = f"Put it back, or name its new place with {setting}"
         else:
-            lost = self.named_path
+            lost = self.unresolved_path
             advice = self._rescue(state)
         return StorageError(
             f"{lost} was deleted, moved or changed by another program, so the server must stop. "
@@ -506,7 +508,7 @@ class FileStorage(ABC):
 
     def _read_or_refuse(self) -> StateFileContents | None:
         try:
-            self.path = self.files.resolve_symlink(self.named_path)
+            self.path = self.files.resolve_symlink(self.unresolved_path)
             return self._read()
         except (CorruptStateError, MalformedDatagramError) as error:
             raise StorageError(

@@ -120,7 +120,7 @@ class JsonStorage(FileStorage):
     @override
     def _is_in_place(self) -> bool:
         """Return whether the file at the configured path is still the file that we last wrote."""
-        return self.files.signature(self.named_path) == self._file_signature
+        return self.files.signature(self.unresolved_path) == self._file_signature
 
     @override
     def _newest_links(self, count: int) -> list[DecidedLink]:

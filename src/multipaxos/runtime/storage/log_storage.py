@@ -130,7 +130,7 @@ class LogStorage(FileStorage):
         # Each server multiplies the thresholds for a checkpoint by a factor of its own. Otherwise
         # all servers would write their checkpoints at the same time.
         self._jitter_factor = 1 + crc32(self.uid.encode()) % 1000 / 2000
-        self._path_string = str(self.named_path)  # <state directory>/<uid>.state
+        self._path_string = str(self.unresolved_path)  # <state directory>/<uid>.state
         self._history = RecentLinks(self.history_max, HISTORY_BYTES_MAX)
         self._pending_history: list[DecidedLink] = []
         """The decided log entries that have not been added to ``_history`` yet."""
@@ -163,7 +163,7 @@ class LogStorage(FileStorage):
     def _open(self) -> DirectoryLock:
         directory_lock = super()._open()
         try:
-            block_older_versions(self.named_path, self.files)
+            block_older_versions(self.unresolved_path, self.files)
         except OSError as error:
             self.close()
             raise self._save_error(error) from error

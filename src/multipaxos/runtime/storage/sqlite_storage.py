@@ -170,7 +170,7 @@ class SqliteStorage(FileStorage):
     @override
     def _read(self) -> StateFileContents | None:
         # A dummy journal is a file with which we keep older releases from starting.
-        remove_dummy_journal(self.named_path, self.files)
+        remove_dummy_journal(self.unresolved_path, self.files)
         if not self.path.exists():
             self._refuse_orphaned_journals()
             return None
@@ -301,7 +301,7 @@ class SqliteStorage(FileStorage):
 
     def _read_file_signatures(self) -> list[FileSignature | None]:
         return [
-            self.files.signature(self.named_path),
+            self.files.signature(self.unresolved_path),
             self.files.signature(self._suffixed_path("-wal")),
         ]
 
