@@ -46,7 +46,7 @@ def client(
     """
     config = client_config(config_path)
     require_server(config, uid)
-    targets = TargetServers.from_config(config, timeout_seconds, uid)  # The servers to contact.
+    targets = TargetServers.from_config(config, timeout_seconds, uid)
     if "\0" in value:
         raise BadInputError("The value contains a NUL character.")
     check_arguments(targets, value)

@@ -240,7 +240,7 @@ def read_targets(
 
 
 def cluster_options(*, timeout: Callable[[F], F], has_json: bool = True) -> Callable[[F], F]:
-    """Return a decorator that adds the options of client commands, as one :class:`TargetServers`."""
+    """Return a decorator that adds the options of client commands as one :class:`TargetServers`."""
 
     def decorate(command: F) -> F:
         @wraps(command)
