@@ -220,3 +220,13 @@ def test_each_subproject_has_the_main_project_s_version_and_bounds(directory: Pa
     assert set(subproject["dependencies"]) <= set(main_project["dependencies"])
     for extra, requirement in subproject.get("optional-dependencies", {}).items():
         assert requirement == main_project["optional-dependencies"][extra]
+
+
+def test_the_client_wheel_installs_each_source_file_under_its_own_name():
+    text = (ROOT / "packaging/multipaxos-client/pyproject.toml").read_text(encoding="utf-8")
+    included = tomllib.loads(text)["tool"]["hatch"]["build"]["targets"]["wheel"]["force-include"]
+    sources = [source for source in included if source.startswith("../../src/")]
+
+    assert sources
+    for source in sources:
+        assert included[source] == source.replace("../../src/", "multipaxos-standalone/")
