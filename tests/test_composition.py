@@ -161,7 +161,7 @@ def test_a_composed_class_is_described_with_one_line_per_strategy() -> None:
         "Rejoining",
         "Makes a server a member of a new chain, or of one that exists.",
     ]
-    assert lines[1].startswith("Resolving            Begins rounds")
+    assert lines[1].startswith("Resolving            Starts rounds")
     assert lines[2].startswith("BaseReplicatedValue  One server's part in keeping the chain")
     assert len(lines) == 3
 

@@ -81,9 +81,7 @@ def test_a_port_that_is_taken_meanwhile_is_replaced(monkeypatch: pytest.MonkeyPa
         monkeypatch.setattr(
             testing,
             "built_in_config",
-            lambda count, **options: built_in_config(
-                count, **options | (taken.pop() if taken else {})
-            ),
+            lambda **options: built_in_config(**options | (taken.pop() if taken else {})),
         )
         with temporary_store() as store:
             assert store.set("a", 1)

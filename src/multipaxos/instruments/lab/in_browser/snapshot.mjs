@@ -18,7 +18,7 @@ gc.disable()
 sys.dont_write_bytecode = True
 sys.path.append("/lab")
 from multipaxos.instruments.lab.in_browser import entry
-entry.remember()
+entry.warm_caches()
 gc.collect()
 gc.freeze()
 gc.enable()
