@@ -82,11 +82,18 @@ SECTIONS = {
 @click.version_option(package_name="multipaxos")
 def main() -> None:
     """
-    Multi-Paxos: servers that keep one replicated value in agreement.
+    Multi-Paxos to learn from, and a replicated service to rely on.
+
+    The service gives a Python program a leader, locks, shared objects and a Redis.
 
     \b
-    Start with one of these:
+    To learn Paxos, start with one of these:
       multipaxos demo           Watch three servers agree, fail and recover.
       multipaxos lab            Learn Paxos from pictures, in your browser.
       multipaxos example paxos  Get the small example, to read, run and change.
+
+    \b
+    A Python program needs no command, because it starts its own server:
+      import multipaxos
+      store = multipaxos.join("localhost")  # See help(multipaxos.join).
     """  # noqa: D301 - click does not rewrap a paragraph that follows a backspace
