@@ -7,6 +7,17 @@ with the server that they run in the background.
 Each lock covers one byte of a file, and is taken with ``lockf``. It ends with its process, and a
 forked child does not inherit it. But closing any descriptor of the file releases all the locks of a
 process, so each process has only one :class:`ByteLocks` for a file.
+
+The names of the files and servers, and the derivation of the keys, are a stored format. The
+directory of the server ``app-0`` holds:
+
+- ``app-0.*``: its state. ``app-0.stopped`` says why it must not be restarted.
+- ``replica``: the entry of the peer list to which the directory belongs.
+- ``cluster.toml`` and ``cluster.chains``: the configuration, and the clients' record of restores.
+- ``cluster.key``, ``ca.pem`` and ``replica.pem``: derived from the secrets. They do not expire.
+- ``secret``: the generated secret, if none was given.
+- ``server.log``, ``server.log.1`` and ``server.note``: the log and the status file.
+- ``join.lock``, ``proxy.lock`` and ``cache.lock``: the lock files.
 """
 
 import json

@@ -11,6 +11,17 @@ object without an origin is *new*. When a ``ReplicatedDict`` writes a value, the
    inherit by position. In any other list or set, nothing inherits. If an element with unknown
    fields is gone, and a new element may be its copy, the write is refused.
 4. A field that would change the decoded value is left out.
+
+Rare cases:
+
+- An object is written with the fields that it was read with, even if they have changed since.
+- A new object still counts as new after it was written, so read it again before moving it.
+- Outside an atomic function, a value that was stored without any unknown field counts as new.
+- If a key is popped and assigned again, a list element that was replaced loses its fields.
+- The next write drops a field that a validator has consumed, and dict entries that a class prunes.
+- If decoding merges or reorders elements so that a field's owner is unclear, the write is refused.
+- A value that refers to itself through an opaque object, such as a bound method, may never be
+  freed.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -7,6 +7,9 @@ wakes one waiter, however many there are. Only the first waiter tries to acquire
 unless a subclass has a shortcut. The list expires with the last entry.
 
 The queue provides only fairness. Safety rests on the transaction that acquires the resource.
+
+A dead waiter delays the others by at most its lease. A waiter that was cut off for a lease goes to
+the back. In a full store, a new waiter waits without a place.
 """
 
 from collections.abc import Awaitable, Callable, Mapping

@@ -8,6 +8,10 @@ Releasing the lock removes the marker, but keeps the key.
 
 That second write and the start of the job cannot be atomic. So a later caller warns if it finds the
 marker of a holder that is gone. Release 0.4 sets the same key, without markers.
+
+The period's key is ``<key>#period/<Unix time of its beginning>``, and holds a copy of the lock's
+value. The caller's clock at the call selects the period. A caller that finds the period taken waits
+to see whether the job begins: until its timeout, or for two leases if that is 0.
 """
 
 import json

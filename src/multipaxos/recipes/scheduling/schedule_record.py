@@ -2,6 +2,9 @@
 The stored record of a distributed cron job: its timetable, and the last run that any process began.
 
 All times are milliseconds since the Unix epoch.
+
+The record is stored as JSON, and later releases must still read it. Attempt 0 marks the schedule's
+first start.
 """
 
 from contextlib import suppress
