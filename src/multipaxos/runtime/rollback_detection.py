@@ -16,7 +16,9 @@ shows, the disk was rolled back, and the server begins a new incarnation.
 
 The check never raises a false alarm, because a save is counted only once it is durable, and the
 counts of the current run are ignored. But the check can miss a rollback: the peers that received a
-higher count may be down, or may have restarted since.
+higher count may be down, or may have restarted since. If those peers are unreachable, the server
+may vote before they answer. It may even save until it passes their count, and a restart then hides
+the rollback for good.
 """
 
 from collections import defaultdict

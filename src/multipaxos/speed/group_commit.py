@@ -2,7 +2,7 @@
 A strategy (a mixin of the replica) that writes to disk only for votes, and lets little wait for it.
 
 A link is a log entry, and an instance is the run of Paxos that decides it. A vote is a promise or
-an acceptance. The full argument is in docs/explanation/memory.md; in short:
+an acceptance. The strategy is safe for these reasons:
 
 - What a server knows of decided links is true whether it is saved or not: a quorum has saved the
   acceptances that decided them. A server that goes back to its last vote has forgotten nothing that

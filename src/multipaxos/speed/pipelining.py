@@ -13,7 +13,12 @@ link. The condition is the tag (unique id) of the link that the master proposed 
 4. Nothing is pipelined after a change of members or of the master. So a true condition implies the
    same voters, and the same owner of the master's proposal number, 1.
 
-docs/explanation/pipelining.md has the whole argument.
+spec/README.md has the safety argument. Only one lease renewal is in flight at a time, because a
+successor would have to wait out each renewal in turn. When the master's lease runs out, the other
+servers exchange their early votes, and so learn the links in flight without a new round.
+
+The price is more and smaller links, which take more CPU time and more saves. The SQLite and JSON
+storages write all early votes again with each save.
 """
 
 import re

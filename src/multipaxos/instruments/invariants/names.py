@@ -2,6 +2,16 @@
 The names of all invariants, each with a one-line statement of its rule.
 
 Violation messages begin with these names, and each injectable bug lists the names that it breaks.
+I15 to I18 and I22 are checked only in simulations with Redis clients. I19, I21 and I23 are checked
+only in simulations with an operator.
+
+Assertions and docstrings cite five more names:
+
+- MastersNumber: only the named master uses proposal number 1.
+- VotesNotForgotten: a server never votes where it may have forgotten a vote.
+- NeverEarly: a timer never fires early by the server's clock.
+- TimeGoesForward: virtual time skips no scheduled action.
+- OneProcessOneFile: only one process uses a state file.
 """
 
 from collections.abc import Mapping

@@ -3,7 +3,7 @@ A simulated clock, network and disk, and a whole cluster that runs on them in on
 
 *Virtual time* is the simulator's global time, as opposed to a server's drifting clock. A server's
 *incarnation* lasts until it loses its disk, however often it restarts. Codes such as I12 name the
-invariants in docs/reference/invariants.md.
+invariants in ``invariants/names.py``.
 
 The simulator runs the same protocol classes as a real server. It also uses the same *driver*, the
 object that performs the protocol's effects: it saves, sends and sets timers.

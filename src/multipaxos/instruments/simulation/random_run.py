@@ -3,7 +3,7 @@ A whole simulation run from one seed: a phase with faults, then a phase in which
 
 In the first phase (the *safety phase*), the invariants must hold whatever happens. In the second
 (the *liveness phase*), at least a majority of the servers works again, and every pending request
-must be answered (invariant I12 in docs/reference/invariants.md). At the end, what the clients saw
+must be answered (invariant I12 in ``invariants/names.py``). At the end, what the clients saw
 must be linearizable (I11).
 
 The swarm configuration, seeded by ``plan.variety``, gives a run unusual conditions such as tight

@@ -9,9 +9,10 @@ code that saves or sends the state in slices handles large collections too.
 The state maps each key to an entry: a string, or a tuple that begins with a value and its expiry.
 
 No client can forge a header or name a page. Headers and page keys begin with BASE64_PREFIX, which
-marks binary data, and then a character that Base64 never uses. docs/explanation/collections.md
-gives the reasons for this design, and :mod:`multipaxos.machines.collections.tree` has the tree's
-algorithms.
+marks binary data, and then a character that Base64 never uses.
+
+Deleting a collection removes only its header. Later writes free its pages, which are charged to the
+quota until then. :mod:`multipaxos.machines.collections.tree` has the tree's algorithms.
 """
 
 from collections.abc import Callable, Iterable, Iterator

@@ -2,7 +2,7 @@
 Estimates the clock drift between servers from the timestamps in their replies.
 
 The master's lease is safe as long as the rate of every clock is accurate to within the setting
-``clock_rate_error``; see docs/explanation/leases.md.
+``clock_rate_error``; see docs/design.md.
 """
 
 from collections import deque

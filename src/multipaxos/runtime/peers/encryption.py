@@ -14,6 +14,12 @@ The cipher is AES-256-GCM-SIV (RFC 8452), so random nonces are safe for any numb
 nonce repeats, for example after a virtual machine was cloned, that reveals only whether the two
 messages are equal. With plain AES-GCM, a repeated nonce would allow forgery.
 
+A recorded message can be replayed until the key is changed. The data stays safe: Paxos tolerates
+delays and duplicates, requests have ids, position reports echo a nonce, and each lease renewal is
+granted only once. But a replay can make a dead server look alive, which blocks a recovery. It can
+apply a forwarded write that was never applied or answered. After a recovery or a restore, it can
+make a server stop, or join the old chain.
+
 Importing the ``cryptography`` library slows start-up noticeably, so only servers that have a key
 import it.
 """

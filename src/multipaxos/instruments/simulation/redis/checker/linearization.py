@@ -22,7 +22,7 @@ that never hinders another call. So the only choice arises when a write could be
 several equal calls. The search then follows all of those possibilities side by side.
 
 This also checks that each write is applied only once (APPLIED_ONCE), and that each popped element
-goes to one client (ONE_TAKER). See docs/reference/invariants.md.
+goes to one client (ONE_TAKER). See ``invariants/names.py``.
 """
 
 from collections import defaultdict
