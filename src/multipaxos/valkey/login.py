@@ -4,6 +4,10 @@ Tracks the user of a client connection that our sidecar process forwards to its 
 The module ``request_filter`` needs the user to decide whether it may wrap a command in a Lua
 script. Valkey itself enforces the ACLs. The sidecar does not parse replies, so it expects the reply
 to a login in Valkey's next output.
+
+So the tracker can follow a login that had no effect: in a transaction, after ``CLIENT REPLY OFF``,
+or behind a long pipeline. Until the next login, a command that needs wrapping may then fail with
+``NOPERM``, or run unwrapped.
 """
 
 import re

@@ -4,6 +4,22 @@ Parses the MULTIPAXOS commands, which Redis lacks: requests with ids, stale read
 Each handler returns an action, which tells the connection what to do. The data commands, such as
 SET, are validated here too. ``machine.forms`` has their syntax, and ``machine.bounded`` adds a size
 limit to the commands that can grow a value.
+
+A client library uses these subcommands:
+
+- ``HELLO`` returns the link in progress. The wrong server replies ``OTHER``.
+- ``PROPOSE`` returns the link, and the result as JSON. Choose a unique *client*, and send one
+  request at a time, with an increasing *sequence*. *since* is the latest link that you know, or 0.
+  A retry must repeat all three. For batches, see :func:`parse_client_batch`.
+- ``STALE`` replies like ``PROPOSE``, but reads the server's local state.
+- After ``CODES``, an error may carry a :class:`multipaxos.chain.outcomes.Code`, as in
+  ``REFUSED:BUSY``. Ignore a code that you do not know. After a plain ``UNKNOWN``, retry at another
+  server. After a plain ``REFUSED``, give up, unless an earlier attempt went unanswered.
+- After ``WATCH``, the connection accepts only ``QUIT``. The message ``change`` gives a change's
+  link, index, key and JSON value. ``beat`` gives the link in progress, once in every idle second.
+  ``gap`` gives a link, and means that you must ask another server for the missing changes.
+- ``BACKUP`` returns a link that the backup will include. ``BACKUP NEXT`` returns more lines: nil
+  until the server reaches that link, and empty at the end. The client adds the checksum line.
 """
 
 import re
