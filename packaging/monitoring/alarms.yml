@@ -1,6 +1,6 @@
 # Alarms of multipaxos for Prometheus. Let it scrape the metrics port of every server, in one job for each cluster whose
 # name contains "multipaxos", the proxies in jobs whose names contain "proxy" too, and Valkey's keepers with "valkey".
-# What each alarm means, and its tests: docs/reference/alarms.md, alarms.test.yml.
+# See docs/monitoring.md. After a change, run: promtool test rules alarms.test.yml
 groups:
   - name: multipaxos
     rules:

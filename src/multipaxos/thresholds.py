@@ -7,6 +7,14 @@ replicated, so servers need not agree on them, and they affect only a request's 
 that reject a request are listed in docs/limits.md.
 
 Cost is estimated CPU time, in about nanoseconds: see :mod:`multipaxos.machines.keyspace.cost`.
+
+The first guarantee holds for a server with 2 GiB of memory. These can cause longer pauses:
+
+- a transaction of over four million arguments, which a server with more memory accepts;
+- a value of tens of megabytes, or at a proxy, a reply with a million stream entries;
+- a long request at an embedded server, or with SQLite or JSON storage;
+- indexing a peer's snapshot, which takes about two seconds for 250,000 keys with an expiry;
+- a garbage collection, which takes half a second for a million keys.
 """
 
 # ---------------------------------------------------------------------------- the size of a request

@@ -36,7 +36,7 @@ class EventKind(StrEnum):
 @fast_dataclass
 class Event:
     """
-    One trace event, with the *details* that docs/reference/trace.md lists for its *kind*.
+    One trace event, with the *details* that ``trace/schema.py`` lists for its *kind*.
 
     *template* is a format string over the details. It is formatted only on demand, because most
     events are merely counted.

@@ -1,4 +1,34 @@
-"""``multipaxos status``: show the state of every server."""
+"""
+``multipaxos status``: show the state of every server.
+
+With ``--json``, each server has these fields:
+
+- ``reachable``: if false, ``reason`` says why, and ``heard_by`` lists the peers that it answers.
+- ``uid``, ``cluster``, ``chain``, ``release``, ``members``, ``rules``, ``alarms``, ``master`` and
+  ``queue_length``.
+- ``phase``: ``serving``, ``cut off``, ``joining``, ``waits to be added``, ``removed``, ``no memory:
+  waiting for ...`` (the servers in ``waits_for``), or ``sitting out until link N`` (``sits_out``:
+  it is a member that may not vote yet).
+- ``link``: the newest link learned, or -1. ``promised`` and ``accepted`` are for the next link.
+- ``charter_since``: the link that last changed the members or rules.
+- ``succeeds``: the chain that this chain has replaced. If this chain was itself replaced,
+  ``given_up_for`` names the newer chain, and ``advice`` the local files that record it.
+- ``state``, ``machine_version``: the kind of state machine, and its newest installed version.
+- ``holds_version``: whether the server keeps the cluster at its version.
+- ``value``, ``has_keys``: the single value or the number of keys, and whether the state has keys.
+- ``lease``: null, or its ``kind`` (``held`` or ``respected``) and ``seconds_left``.
+- ``peers``: the seconds since each peer was heard. ``peers_gone`` lists those that do not answer.
+  If the command could not reach a voter, ``hears`` lists the voters that answer this server.
+- ``outsiders``: the servers that contact it, but are not members.
+- ``lost_votes``: the voters without state, if too few others are left to admit them again.
+- ``refused_datagrams``, ``refused_by_reason``: the peer messages refused or not sent since it
+  started.
+- ``quota_used_bytes``, ``database_bytes``, ``valkeys``: the size of the state and of its parts.
+- ``memory_for_state_bytes``: the largest state for which it has memory.
+- ``cluster_keys``: the accepted keys' ids, newest last. ``unsealed`` stands for no encryption.
+- ``users``, ``users_file``: digests of the users in force, and of the host's own file.
+- ``fault_layer``: the faults that the lab injects, or ``off``.
+"""
 
 import json
 import sys

@@ -1,8 +1,19 @@
 """
 The trace schema: the kinds of events, their fields, and validation.
 
-docs/reference/trace.md describes the same schema. Readers can rely on it: :func:`check_event`
+docs/reference/formats.md introduces the schema. Readers can rely on it: :func:`check_event`
 rejects missing fields, extra fields and wrong types.
+
+Notes for a tool that reads traces:
+
+- The header ``trace`` is repeated after each restart.
+- Real servers give messages no ``id``. To pair their events, match equal messages, oldest first.
+- A request that one server has ``refused`` may still be applied by another.
+- A ``pipeline``, ``reads`` or ``transaction`` is one operation. Its arguments give each command's
+  number of words, and then those words. Commands without a request id get a client ``coalesced-…``.
+- A lease's ``seconds`` are on the server's clock, but ``from`` and ``until`` are trace times.
+- To count votes, use the latest ``members``, or else the header's ``servers``. ``quorums`` in
+  ``about`` overrides the quorum sizes. An ``Accepted`` may omit its value.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

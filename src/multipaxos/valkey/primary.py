@@ -27,6 +27,13 @@ the clock. While the cluster has no space at all, expired keys are not logged (`
 
 This is the output commit of Remus (Cully et al., NSDI 2008). docs/valkey.md lists the changes that
 Valkey does not replicate, and that the argument therefore does not cover.
+
+The argument also assumes:
+
+- A later replay of the stream, or the loading of a snapshot, gives the same data or an error.
+- All keepers run Valkey with the same settings and modules.
+- No other program changes the keys under ``valkey/``. Only running keepers notice a deletion.
+- With ``--lease-reads``, no keeper's clock runs 25 % or more slower than another's.
 """
 
 import asyncio

@@ -13,6 +13,14 @@ own. From another group of the same session, it would keep that group from ever 
 This file runs as a script, and imports only the standard library so that it starts quickly. It
 reads one JSON object per line from a socket: first the *command*, and then updates with a time to
 *stop_at* and *signals* to forward. It replies with the command's *pid*, then its exit *code*.
+
+The work cannot be stopped in these cases:
+
+- A process belongs to another user, is hidden in ``/proc``, or is a daemon such as Docker.
+- The wrapper and the watchdog are killed together. Linux then kills the command and those of its
+  processes that are older than two seconds. macOS kills none of them.
+- On macOS, a process's parent exits within the first two seconds of that process.
+- The whole machine is frozen.
 """
 
 import ctypes

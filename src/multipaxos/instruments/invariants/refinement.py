@@ -8,6 +8,15 @@ The specification arranges all proposed links in a tree. A link's ``place`` is i
 ``charter`` the latest link that changed the membership, and its ``office`` the master's process
 (a ``Run``). A server's ``life`` is its incarnation id, and ``known`` the newest link that it has
 learned. An "early" vote is for a pipelined link, whose parent is not decided yet.
+
+The check has these limits:
+
+- It does not cover link 0, nor who may vote in a chain that lists no members yet.
+- It stops when a server whose disk was rolled back votes or proposes.
+- It shows that a step's conditions were true, not that the server tested them.
+- It does not run in scenarios, in the explorer, or in simulations with ``--recipes``.
+- ``conform`` checks leases only if all traces have the same clock. It assumes that the steps around
+  a kill were allowed, because the last save may be missing from the trace.
 """
 
 from collections.abc import Callable, Iterator

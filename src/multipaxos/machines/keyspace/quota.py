@@ -7,6 +7,10 @@ Some other writes may exceed the quota too: see :mod:`multipaxos.runtime.node.qu
 
 Along with the size, this module maintains an index of the keys that must be found without a full
 scan. A collection is stored as a B+ tree, whose pages are hidden entries of the state.
+
+A binary value is charged a third more than its length, because it is stored in base64. The layout
+of pages adds about 3 bytes to an element of a list, 12 to one of a set or hash, and 40 to an entry
+of a stream (130 while it is pending). A member of a sorted set is charged twice its length plus 50.
 """
 
 from collections import Counter

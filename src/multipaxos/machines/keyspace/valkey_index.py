@@ -2,7 +2,7 @@
 Indexes the keys of ``multipaxos valkey``, so that FLUSHDB and FLUSHALL can preserve them.
 
 That command stores the log and snapshot of an external Valkey server under ``valkey/NAME/``. The
-key ``head`` describes the log, and ``spare`` reserves space: see docs/reference/valkey-format.md.
+key ``head`` describes the log, and ``spare`` reserves space: see ``valkey/stored_format.py``.
 
 One Valkey server can need a million keys. So they are also kept in a second Map, which a flush
 adopts as the new database in one step.

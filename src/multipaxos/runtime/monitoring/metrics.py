@@ -1,5 +1,5 @@
 """
-A server's Prometheus counters and histograms; docs/reference/metrics.md lists them all.
+A server's Prometheus counters and histograms.
 
 Each server has its own registry, because one process may run several servers. Counts are kept as
 plain numbers: the Prometheus library's counters take a lock for each increment, which would slow

@@ -8,6 +8,8 @@ record, and the payload, which is JSON and so contains neither that separator no
 
 The checksum is a CRC-32 that starts from the previous record's checksum, so a record is valid only
 at its original position.
+
+Like SQLite, the format assumes that an interrupted write leaves the surrounding bytes unchanged.
 """
 
 import os
