@@ -14,9 +14,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.docs.documents import read
 from tools.fuzz.command_generator import USER
-from tools.fuzz.documented_differences import DOCUMENTED
 from tools.fuzz.servers import UNANSWERED, Servers
 from tools.fuzz.session_runner import run_session
 from tools.fuzz.sessions import ROUTES, SEND_MODES, USERS, Mutator, Session, Step, shrink
@@ -152,11 +150,3 @@ def test_a_finding_is_shrunk_to_the_steps_that_it_needs() -> None:
     )
 
     assert smallest == Session("master", "default", needed)
-
-
-def test_the_manual_states_each_difference_that_the_fuzzer_accepts() -> None:
-    names = "reference/redis", "reference/scripts", "reference/waiting", "limits"
-    pages = (read(f"docs/{name}.md") for name in names)
-    manual = " ".join(" ".join(pages).split())
-
-    assert [phrase for phrase in DOCUMENTED if phrase not in manual] == []

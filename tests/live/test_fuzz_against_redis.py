@@ -66,7 +66,8 @@ def test_the_fuzzer_reports_only_undocumented_differences_from_redis(
         return 2
 
     kind, counts = fuzz_against_redis(mode, redis)
-    assert (kind, counts["stated: Redis returns them in the order of insertion"]) == ("", 2)
+    assert kind == ""
+    assert [count for text, count in counts.items() if "order of insertion" in text] == [2]
 
     monkeypatch.setattr(COMMANDS["APPEND"], "function", append_without_writing)
     assert fuzz_against_redis(mode, redis)[0].startswith("GET differs from Redis")

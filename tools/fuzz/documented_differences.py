@@ -1,8 +1,8 @@
 """
 Recognizes the documented differences from Redis 7.2. The fuzzer reports any other as a bug.
 
-Each predicate quotes the manual, and a test checks that the quotation is still there. "Ours" is the
-reply of multipaxos, and "theirs" is the reply of Redis. ``Dictionary`` is our state machine.
+Each predicate states the difference that it recognizes, and the site lists these statements. "Ours"
+is the reply of multipaxos, and "theirs" is the reply of Redis. ``Dictionary`` is our state machine.
 """
 
 import re
@@ -108,19 +108,19 @@ class Difference(NamedTuple):
 
 
 DOCUMENTED: dict[str, Callable[[Difference], object]] = {}
-"""Maps each quotation to a predicate for the differences that it explains."""
+"""Maps each statement to a predicate for the differences that it explains."""
 
 
 def explanation_of(case: Difference) -> str | None:
-    """Return the quotation from the manual that explains *case*, if any."""
-    return next((quotation for quotation, explains in DOCUMENTED.items() if explains(case)), None)
+    """Return the statement that explains *case*, if any."""
+    return next((statement for statement, explains in DOCUMENTED.items() if explains(case)), None)
 
 
 def cannot_be_compared(ours: Sequence[ClientObservation]) -> bool:
     """
     Return whether the requests that led to *ours* must not be sent to Redis.
 
-    There are three documented reasons. Redis lacks our limits and permissions, and might run out of
+    There are three reasons. Redis lacks our limits and permissions, and might run out of
     memory. In a pipeline, it omits the reply to a wrong password. It also serves a blocked client
     before the pipeline's next command.
     """
@@ -142,8 +142,8 @@ def _is_limited(reply: Any) -> bool:
     return isinstance(reply, list) and any(map(_is_limited, reply))
 
 
-def _documented(quotation: str) -> Callable[[Callable[[Difference], object]], None]:
-    return lambda explains: DOCUMENTED.update({quotation: explains})
+def _documented(statement: str) -> Callable[[Callable[[Difference], object]], None]:
+    return lambda explains: DOCUMENTED.update({statement: explains})
 
 
 def _items(reply: Any) -> Any:
@@ -197,18 +197,21 @@ def _number_in(argument: bytes) -> float:
 # ------------------------------------------------------------------------ features of only one side
 
 
-@_documented("except for these extensions")
+@_documented("multipaxos has commands that Redis lacks, such as `CAS` and `MULTIPAXOS`.")
 def _extension(case: Difference) -> bool:
     is_ours = case.is_on_keys or case.name in ("MULTIPAXOS", "SENTINEL", "TRANSACTION")
     return is_ours and case.their_error.startswith(("ERR unknown command", "ERR Unknown Redis"))
 
 
-@_documented("`SET value`, `GET` and `CAS [expected] new` work without a key")
+@_documented("`SET value`, `GET` and `CAS [expected] new` work without a key.")
 def _without_a_key(case: Difference) -> bool:
     return (case.name, len(case.arguments)) in (("SET", 1), ("GET", 0))
 
 
-@_documented("They also accept these arguments from a client, whereas Redis would refuse them")
+@_documented(
+    "Servers add a size limit, a random number or the time to some commands. They also accept "
+    "these arguments from a client, whereas Redis refuses them."
+)
 def _injected_argument(case: Difference) -> bool:
     if not (case.is_on_keys and case.their_error):
         return False
@@ -218,28 +221,36 @@ def _injected_argument(case: Difference) -> bool:
     return has_keyword or bool(syntax.injected and len(case.arguments) > len(syntax.required))
 
 
-@_documented("Only `XGROUP`, `XINFO`, `OBJECT` and `SLOWLOG` have `HELP`, which lists their usage")
+@_documented("Only `XGROUP`, `XINFO`, `OBJECT` and `SLOWLOG` have `HELP`, which lists their usage.")
 def _help(case: Difference) -> bool:
     return case.arguments == (b"HELP",) and (isinstance(case.theirs, list) or case.theirs == QUEUED)
 
 
-@_documented("the error names the feature")
+@_documented("A command of an unsupported feature gets an error that names the feature.")
 def _unsupported(case: Difference) -> bool:
     names = case.name, b"|".join(case.command[:2]).decode("latin-1")
     return bool(case.error) and any(map(unsupported_reason, names))
 
 
-@_documented("it can call `PING`, `ECHO`, `TIME` and `SELECT`")
+@_documented(
+    "A script can call only the commands on keys, `PUBLISH`, `PING`, `ECHO`, `TIME` and `SELECT`."
+)
 def _not_in_scripts(case: Difference) -> bool:
     return case.error.startswith("ERR This Redis command is not allowed from script")
 
 
-@_documented("Redis refuses `BLOCK` in a script")
+@_documented(
+    "In a script, `XREAD` and `XREADGROUP` accept `BLOCK` but do not wait. Redis refuses `BLOCK` "
+    "in a script."
+)
 def _block_in_script(case: Difference) -> bool:
     return "not allowed with BLOCK option from scripts" in case.their_error
 
 
-@_documented("a login, a subscription, and a script beside a `HELLO` that switches the protocol")
+@_documented(
+    "A transaction is discarded if it contains a login, a subscription, or both a script and a "
+    "`HELLO` that switches the protocol."
+)
 def _not_in_transactions(case: Difference) -> bool:
     return case.error.endswith(("not allowed in a transaction", "switches the protocol."))
 
@@ -247,29 +258,38 @@ def _not_in_transactions(case: Difference) -> bool:
 # --------------------------------------------------------------------------------- invalid requests
 
 
-@_documented("An invalid request may get another error than from Redis")
+@_documented(
+    "An invalid request may get a different error than from Redis. The wording may differ, or the "
+    "error may name another mistake in the request."
+)
 def _error_wording(case: Difference) -> bool:
     is_refused = case.validation_error or case.error.startswith(("ERR Can't execute", "NOAUTH"))
     is_script_error = "@user_script" in case.errors
     return bool(case.error and case.their_error and is_refused) and not is_script_error
 
 
-@_documented("`struct`, `bit` and `redis` are worded differently")
+@_documented(
+    "The errors of Lua's own libraries, and of `cjson`, `cmsgpack`, `struct`, `bit` and `redis`, "
+    "are worded differently."
+)
 def _lua_error_wording(case: Difference) -> bool:
     return case.name.startswith("EVAL") and case.error[:4] == case.their_error[:4] != ""
 
 
-@_documented("so do surplus words, an incomplete pair")
+@_documented(
+    "Surplus arguments, or an incomplete pair as in `MSET a 1 b`, discard a transaction. Redis "
+    "queues such a command."
+)
 def _surplus_arguments(case: Difference) -> bool:
     return case.error.startswith("ERR wrong number") and case.theirs == QUEUED
 
 
-@_documented("only `MEMORY USAGE` exists")
+@_documented("`MEMORY` has only the subcommand `USAGE`.")
 def _other_subcommand(case: Difference) -> bool:
     return case.name == "MEMORY" and case.arguments[:1] != (b"USAGE",)
 
 
-@_documented("each option comes once")
+@_documented("An option may be given only once, so `SET key a NX NX` is a syntax error.")
 def _repeated_option(case: Difference) -> bool:
     if not (case.is_on_keys and case.error.lower().startswith(("err syntax", "err wrong number"))):
         return False
@@ -277,14 +297,17 @@ def _repeated_option(case: Difference) -> bool:
     return any(case.arguments.count(option.encode()) > 1 for option in options)
 
 
-@_documented("arguments are checked before any key is looked at")
+@_documented(
+    "Arguments are checked before any key is looked up, so `GETEX key EX 0` fails even if the key "
+    "is missing."
+)
 def _missing_key(case: Difference) -> bool:
     is_empty = case.theirs in (None, 0, -1, [], [b"0", []], TypedReply(b"_", b""))
     names = "GETEX", "HSCAN", "SSCAN", "ZSCAN", "XDEL", "XACK", "BITCOUNT", "BITPOS", "GEORADIUSBY"
     return case.name.startswith(names) and bool(case.validation_error) and is_empty
 
 
-@_documented("A zero byte does not end an option, a name or a number")
+@_documented("A zero byte does not end an option, a name or a number. In Redis, it does.")
 def _zero_byte(case: Difference) -> bool:
     command = tuple(argument.partition(b"\0")[0] for argument in case.command)
     truncated = case._replace(command=command)
@@ -295,14 +318,14 @@ def _zero_byte(case: Difference) -> bool:
     return bool(is_affected) and truncated.command != case.command
 
 
-@_documented("nor a script's error or status")
+@_documented("A zero byte does not end a script's error or status. In Redis, it does.")
 def _zero_from_script(case: Difference) -> bool:
     if not case.name.startswith("EVAL"):
         return False
     return _truncate_at_zero_byte(case.ours) == _truncate_at_zero_byte(case.theirs)
 
 
-@_documented("numbers are decimal, without spaces, and with an exponent of at most 4932")
+@_documented("Numbers must be decimal, without spaces, and with an exponent of at most 4932.")
 def _number(case: Difference) -> bool:
     pattern = re.compile(rb"[(\[]?([-+]?0X.*|\s.*|.*\s|[-+.\d]+E[-+]?\d{4,})", re.DOTALL)
     return bool(re.search(_NUMBER_ERROR, case.errors)) and any(
@@ -310,42 +333,48 @@ def _number(case: Difference) -> bool:
     )
 
 
-@_documented("an id has no sign and no space")
+@_documented("The id of a stream entry must not contain a sign or a space.")
 def _id(case: Difference) -> bool:
     pattern = re.compile(rb"\(?(\d+-)?[-+\s]+\d.*", re.DOTALL)
     is_rejected = case.error.startswith("ERR Invalid stream ID")
     return is_rejected and any(map(pattern.fullmatch, case.arguments))
 
 
-@_documented("Redis ignores surplus words of `XPENDING`")
+@_documented("Surplus arguments of `XPENDING` are a syntax error. Redis ignores them.")
 def _ignored(case: Difference) -> bool:
     return case.name == "XPENDING" and case.error == SYNTAX_ERROR and not case.their_error
 
 
-@_documented("Only servers publish on `+switch-master` and `+slave`")
+@_documented("Only servers may publish on the channels `+switch-master` and `+slave`.")
 def _sentinel_channel(case: Difference) -> bool:
     return case.error.startswith("ERR only servers publish on")
 
 
-@_documented("a cursor is 0, or one that a scan has returned")
+@_documented("A scan's cursor must be 0, or a cursor that a scan has returned.")
 def _cursor(case: Difference) -> bool:
     cursor = case.arguments[:1] if case.name == "SCAN" else case.arguments[1:2]
     return case.name.endswith("SCAN") and cursor != (b"0",)
 
 
-@_documented("no duration exceeds 73,000 years")
+@_documented("No duration may exceed 73,000 years, whether it is positive or negative.")
 def _duration(case: Difference) -> bool:
     seconds_max = TTL_MICROSECONDS_MAX // SECOND
     is_long = any(abs(_number_in(argument)) > seconds_max for argument in case.arguments)
     return is_long and bool(re.search("invalid expire time|timeout is out of", case.errors))
 
 
-@_documented("a timeout is rounded up to milliseconds, exactly")
+@_documented(
+    "A timeout is rounded up to milliseconds with exact arithmetic, so `-0.001` is refused as "
+    "negative."
+)
 def _almost_zero(case: Difference) -> bool:
     return case.error == "ERR timeout is negative" and -1 / 1000 in map(_number_in, case.arguments)
 
 
-@_documented("A request whose framing is broken closes the connection")
+@_documented(
+    "A request whose framing is broken closes the connection. Redis accepts some such requests, "
+    "and detects others at a different byte."
+)
 def _malformed(case: Difference) -> bool:
     is_sooner = "Protocol error" in case.error and case.theirs == NO_REPLY
     is_silent = NO_REPLY in (case.ours, case.theirs) or case.name == "(PUSHES)"
@@ -353,12 +382,15 @@ def _malformed(case: Difference) -> bool:
     return is_sooner or (is_framing_error and bool(re.search(rb"\0|\r(?!\n)", case.raw)))
 
 
-@_documented("An inline request (a command sent as a plain line of text): 64 KiB")
+@_documented("An inline request (a command sent as a plain line of text) is limited to 64 KiB.")
 def _long_line(case: Difference) -> bool:
     return case.error == "ERR Protocol error: too big inline request"
 
 
-@_documented("or close the connection of a client that has not logged in")
+@_documented(
+    "A client that sends a pipeline before it has logged in gets its replies. Redis may close the "
+    "connection instead."
+)
 def _before_login(case: Difference) -> bool:
     has_logged_in = b"AUTH\r" in case.sent.upper()
     return case.theirs == NO_REPLY and (case.error.startswith("NOAUTH") or not has_logged_in)
@@ -374,7 +406,11 @@ def _are_integers(reply: Any) -> bool:
     return all(try_parse_int(text_of(item)) is not None for item in items)
 
 
-@_documented("Redis returns them in the order of insertion")
+@_documented(
+    "`KEYS`, `HGETALL`, `HKEYS`, `HVALS` and `SMEMBERS` sort their results by bytes, whereas Redis "
+    "keeps small hashes and sets in the order of insertion. `SUNION`, `SINTER` and `SDIFF` promise "
+    "no order. As in Redis, a set of up to 512 integers is in ascending order."
+)
 def _order(case: Difference) -> bool:
     names = "SMEMBERS", "HKEYS", "HVALS", "KEYS", "SUNION", "SINTER", "SDIFF"
     if case.name == "SMEMBERS" and _are_integers(case.ours):
@@ -386,13 +422,16 @@ def _order(case: Difference) -> bool:
     return case.name in names and _sorted(case.ours) == _sorted(case.theirs)
 
 
-@_documented("`PUBSUB` lists channels in another order than Redis")
+@_documented("`PUBSUB` lists channels in a different order than Redis.")
 def _channels(case: Difference) -> bool:
     is_listing = case.name == "PUBSUB" and b"".join(case.arguments[:1]).endswith(b"CHANNELS")
     return is_listing and _sorted(case.ours) == _sorted(case.theirs)
 
 
-@_documented("A scan returns each element that exists throughout, exactly once")
+@_documented(
+    "A scan has different cursors, pages and order than in Redis. If an element exists throughout "
+    "the scan, it is returned exactly once."
+)
 def _scan(case: Difference) -> bool:
     if not (case.name.endswith("SCAN") and type(case.ours) is type(case.theirs) is list):
         return False
@@ -405,7 +444,10 @@ def _scan(case: Difference) -> bool:
     return _sorted(case.ours[1], group_size) == _sorted(case.theirs[1], group_size)
 
 
-@_documented("Redis leaves the order open among equal texts, and in a set that is not sorted")
+@_documented(
+    "Where Redis leaves the order of `SORT` open, the elements' bytes decide it. This applies to "
+    "equal texts, and to a set for which `BY` turns sorting off."
+)
 def _sort_ties(case: Difference) -> bool:
     has_by = any(argument == b"BY" and b"*" not in by for argument, by in pairwise(case.arguments))
     if case.name.startswith("SORT") and (has_by or b"ALPHA" in case.arguments):
@@ -415,27 +457,29 @@ def _sort_ties(case: Difference) -> bool:
     return bool(is_stored) and b"ALPHA" in case.sent.upper() and len(case.ours) == len(case.theirs)
 
 
-@_documented("`OBJECT` has only `ENCODING`")
+@_documented(
+    "`OBJECT` has only `ENCODING`, which depends on the key's current contents. Redis' answer also "
+    "depends on what the key held before."
+)
 def _encoding(case: Difference) -> bool:
-    # The manual also says that our encoding does not depend on the key's earlier values.
     if case.name != "OBJECT" or case.arguments[:1] != (b"ENCODING",):
         return case.name == "OBJECT"
     return case.theirs in (b"raw", b"embstr", b"listpack", b"quicklist", b"hashtable", b"skiplist")
 
 
-@_documented("`PFCOUNT` only reads, so it leaves no cached count in the string")
+@_documented("`PFCOUNT` only reads, so it leaves no cached count in the string.")
 def _cached_count(case: Difference) -> bool:
     string_reads = ("GET", "MGET", "GETDEL", "GETEX", "GETSET", "SET")
     is_read = case.name in string_reads or re.search("BIT|RANGE|SORT", case.name)
     return b"PFCOUNT" in case.sent.upper() and bool(is_read) and not case.errors
 
 
-@_documented("`PFADD` checks all of a sparse string")
+@_documented("`PFADD` checks all of a sparse string for damage. Redis notices only some damage.")
 def _corrupt(case: Difference) -> bool:
     return case.name == "PFADD" and case.error.startswith("INVALIDOBJ")
 
 
-@_documented("may differ from Redis' in its last digits")
+@_documented("A distance that `STOREDIST` stores may differ from Redis' in its last digits.")
 def _stored_distance(case: Difference) -> bool:
     def rounded(reply: Any) -> str:
         return re.sub(r"\d+\.\d+", lambda number: f"{float(number[0]):.11g}", repr(reply))
@@ -443,7 +487,7 @@ def _stored_distance(case: Difference) -> bool:
     return b"STOREDIST" in case.sent.upper() and rounded(case.ours) == rounded(case.theirs)
 
 
-@_documented("Members at the same distance may come in another order")
+@_documented("A geo search may return members at the same distance in a different order.")
 def _same_distance(case: Difference) -> bool:
     is_search = case.name.startswith(("GEORADIUS", "GEOSEARCH")) and not case.errors
     is_truncated = b"COUNT" in case.arguments and _types_in(case.ours) == _types_in(case.theirs)
@@ -451,25 +495,31 @@ def _same_distance(case: Difference) -> bool:
     return is_search and is_truncated and bool(has_ties)
 
 
-@_documented("only estimates the sizes of a radix tree")
+@_documented(
+    "`XINFO STREAM` only estimates the sizes of a radix tree, because our streams do not use one."
+)
 def _radix(case: Difference) -> bool:
     replies = (case.ours, case.theirs)
     ours, theirs = (re.sub(r"(radix-tree-\w+'), \d+", r"\1", repr(reply)) for reply in replies)
     return case.name == "XINFO" and ours == theirs
 
 
-@_documented("**`~` trims** in steps of 100 entries")
+@_documented(
+    "With `~`, a stream is trimmed in steps of 100 entries, or of about 4 KB if that is less."
+)
 def _approximate(case: Difference) -> bool:
     return case.name == "XTRIM" and b"~" in case.arguments and not case.errors
 
 
-@_documented("adds `DRAW` and a random number")
+@_documented("A command with a random result, such as `SPOP`, picks different elements than Redis.")
 def _random(case: Difference) -> bool:
     is_random = case.is_on_keys and COMMANDS[case.name].syntax.needs_seed
     return is_random and not case.error and _types_in(case.ours) == _types_in(case.theirs)
 
 
-@_documented("`INCRBYFLOAT` and `HINCRBYFLOAT` add exactly")
+@_documented(
+    "`INCRBYFLOAT` and `HINCRBYFLOAT` add exactly, to 17 decimal places. Redis rounds to 64 bits."
+)
 def _float_sum(case: Difference) -> bool:
     if not (case.name.endswith("BYFLOAT") and type(case.ours) is type(case.theirs) is bytes):
         return False
@@ -479,26 +529,38 @@ def _float_sum(case: Difference) -> bool:
     return abs(ours - theirs) <= max(abs(ours), abs(added), 1) * Decimal("2e-17")
 
 
-@_documented("A `[` that is never closed matches itself")
+@_documented(
+    "In a pattern, a `[` that is never closed matches itself, whereas Redis treats the rest as a "
+    "character class. A range treats bytes as unsigned, whereas Redis on x86 treats them as "
+    "signed."
+)
 def _character_class(case: Difference) -> bool:
-    # This also covers ranges with a byte above 127, which the same passage mentions.
     pattern = re.compile(rb"\[(\\.|[^\]\\])*(\\?\Z|[\x80-\xff]-|-[\x80-\xff\]\\])", re.DOTALL)
     has_pattern = case.name in ("KEYS", "CONFIG", "PUBSUB") or b"MATCH" in case.arguments
     return has_pattern and not case.errors and any(map(pattern.search, case.arguments))
 
 
-@_documented("Redis 7.2 may write the same number with other digits. A score of `-0` becomes `0`")
+@_documented(
+    "A score is written with the fewest digits that identify it, and Redis may use other digits. A "
+    "score of `-0` becomes `0`."
+)
 def _digits(case: Difference) -> bool:
     return case.name.startswith(("Z", "BZ")) and _scores_in(case.ours) == _scores_in(case.theirs)
 
 
-@_documented("Redis cuts the index of `LSET` to 32 bits, and has other bounds for the counts of")
+@_documented(
+    "Redis cuts the index of `LSET` to 32 bits, and has other bounds for the counts of `LREM` and "
+    "`XAUTOCLAIM`."
+)
 def _long_number(case: Difference) -> bool:
     is_long = any(abs(_number_in(argument)) >= 2**31 for argument in case.arguments[1:])
     return case.name in ("LSET", "LREM", "XAUTOCLAIM") and bool(case.errors) and is_long
 
 
-@_documented("only on a sorted set whose members all have the same score")
+@_documented(
+    "If the members of a sorted set have different scores, the result of a lexicographic range is "
+    "undefined, and may differ from Redis' result."
+)
 def _unequal_scores(case: Difference) -> bool:
     if not ("LEX" in case.name or b"BYLEX" in case.arguments) or case.errors:
         return False
@@ -510,7 +572,7 @@ def _unequal_scores(case: Difference) -> bool:
 # --------------------------------------------------------------------------------------- the server
 
 
-@_documented("`CONFIG GET` knows")
+@_documented("`CONFIG GET` knows only a few parameters. `CONFIG GET *` lists them.")
 def _parameters(case: Difference) -> bool:
     if case.name != "CONFIG" or case.errors:
         return False
@@ -518,17 +580,23 @@ def _parameters(case: Difference) -> bool:
     return ours == theirs & PARAMETERS
 
 
-@_documented("`COMMAND GETKEYS` names each key once, checks no options")
+@_documented(
+    "`COMMAND GETKEYS` names each key once, checks no options, and does not know the keys of "
+    "`EVAL` or `WATCH`."
+)
 def _keys_of_command(case: Difference) -> bool:
     return (case.name, case.arguments[:1]) == ("COMMAND", (b"GETKEYS",))
 
 
-@_documented("an unknown user has none")
+@_documented("`CLIENT KILL` finds no connections for an unknown user. Redis returns an error.")
 def _unknown_user(case: Difference) -> bool:
     return case.their_error.startswith("ERR No such user") and case.ours == 0
 
 
-@_documented("describe this server, with fewer details than Redis gives")
+@_documented(
+    "`HELLO`, `INFO`, `ROLE`, `CLIENT`, `COMMAND` and `MEMORY USAGE` describe this server, with "
+    "fewer details than Redis gives."
+)
 def _description(case: Difference) -> bool:
     has_same_type = _type_of(case.ours) == _type_of(case.theirs) and not case.error
     describes_server = case.name in ABOUT_THE_SERVER and case.name != "CONFIG"
