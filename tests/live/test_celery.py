@@ -1,5 +1,5 @@
 """
-Tests of Celery with real multipaxos servers as its Redis broker (see docs/celery.md).
+Tests of Celery with real multipaxos servers as its Redis broker (see docs/proxy.md).
 
 Celery connects through our Redis proxy, which hides failovers, or through ``celery_multipaxos``.
 That adapter extends Celery's Sentinel transport, and keeps a fetched task in the list "taken" until

@@ -1,5 +1,5 @@
 """
-Typed dicts and atomic functions on real servers, and the manual's example of them.
+Typed dicts and atomic functions on real servers, and an application that uses them.
 
 A ``ReplicatedDict`` stores typed objects under a key prefix. ``store.atomic`` turns a function into
 an optimistic transaction. A store is either a client (``Value``) or a server embedded in the
@@ -8,20 +8,20 @@ program (``ReplicatedValue``). The example, ``hall``, books seats, and its leade
 
 import asyncio
 import inspect
-import shlex
+import json
+import shutil
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 import pytest
 from harness.live.cluster import WAIT_SECONDS_MAX
-from tests.docs.commands import ConsoleCommand, environment, parse_console_block
-from tests.docs.documents import blocks_in, files_defined_before
+from tests.docs.commands import environment
 
 from multipaxos import (
     BlockingReplicatedValue,
@@ -42,9 +42,8 @@ from multipaxos.testing import SINGLE_SERVER_SETTINGS
 
 pytestmark = pytest.mark.live
 
-CONSOLE_BLOCKS = [
-    block for block in blocks_in("docs/reference/objects.md") if block.kind == "console hall"
-]
+HALL = Path(__file__).with_name("hall")
+"""The example's Python files. Their suffix ``.txt`` keeps pytest from collecting them here."""
 
 TRANSFER_PROGRAM = """
 import asyncio, os, random, sys, uuid
@@ -144,43 +143,39 @@ class EmbeddingProcesses:
 @pytest.fixture
 def programs(tmp_path: Path) -> Iterator[EmbeddingProcesses]:
     """Write the example's files, and kill all programs afterwards."""
-    for name, text in files_defined_before(CONSOLE_BLOCKS[0]).items():
-        (tmp_path / name).write_text(text)
+    for path in HALL.glob("*.py.txt"):
+        shutil.copy(path, tmp_path / path.stem)
     with ExitStack() as stack:
         yield EmbeddingProcesses(tmp_path, stack)
 
 
-def check_curl_step(step: ConsoleCommand, port: int) -> None:
-    """Do what the curl command of *step* does, at *port*, and compare the answer."""
-    _, url, _, body = shlex.split(step.command)
-    connection = HTTPConnection("127.0.0.1", port, timeout=WAIT_SECONDS_MAX)
-    connection.request("POST", url[url.index("/") :], body, {"Content-Type": "application/json"})
-    answer = connection.getresponse().read().decode()
-    connection.close()
-    assert [answer] == [*step.output]
+def book(port: int, seat: str, who: str, price: str) -> object:
+    """Book a seat at the web server on *port*, and return its decoded answer."""
+    body = json.dumps({"who": who, "price": price})
+    with closing(HTTPConnection("127.0.0.1", port, timeout=WAIT_SECONDS_MAX)) as connection:
+        connection.request("POST", f"/seats/{seat}", body, {"Content-Type": "application/json"})
+        return json.load(connection.getresponse())
 
 
-def test_the_documented_service_survives_a_crash_of_its_leader(
+def test_a_web_service_survives_a_crash_of_its_leader(
     programs: EmbeddingProcesses,
 ) -> None:
     ports = dict(zip("ABC", free_ports(3, socket.SOCK_STREAM), strict=True))
-    *starts, first = parse_console_block(CONSOLE_BLOCKS[0])
-    for step in starts:
-        variable, *arguments, _ = step.command.split()
-        programs.start(variable[-1], "-m", *arguments, str(ports[variable[-1]]))
+    for uid, port in ports.items():
+        programs.start(uid, "-m", "uvicorn", "app:app", "--port", str(port))
     for uid in ports:
         programs.wait_for("Uvicorn running", uid)
     programs.wait_for("report: 0", "ABC")
-    check_curl_step(first, ports["A"])
+    assert book(ports["A"], "7F", "Ada", "12.50") == "7F is yours"
 
     programs.kill(programs.wait_for("report: 1", "ABC"))
 
     new_leader = programs.wait_for("report: 1", "".join(programs.running))
-    for step in parse_console_block(CONSOLE_BLOCKS[1]):
-        check_curl_step(step, ports[new_leader])
+    assert book(ports[new_leader], "7F", "Bob", "9") == {"detail": "Ada has that seat"}
+    assert book(ports[new_leader], "7G", "Bob", "9") == "7G is yours"
 
 
-def test_the_manuals_test_passes(programs: EmbeddingProcesses) -> None:
+def test_an_application_is_tested_with_the_pytest_fixture(programs: EmbeddingProcesses) -> None:
     programs.start("A", "-m", "pytest", "test_hall.py")
 
     assert programs.running["A"].wait() == 0, programs.printed("A")

@@ -10,6 +10,7 @@ import ast
 import contextlib
 import inspect
 import io
+import json
 import re
 import sys
 import types
@@ -20,7 +21,7 @@ from typing import Any
 
 import pytest
 from tests.docs.documents import ROOT, documents, read
-from tests.docs.wire import message_examples
+from tests.runtime.wire_examples import MESSAGES
 
 from multipaxos.moved import new_name
 from multipaxos.runtime.codec import decode_envelope
@@ -91,8 +92,7 @@ def test_a_documented_program_still_runs(
 
 @pytest.mark.parametrize("keyword", ["datagram", "text"])
 def test_an_argument_that_was_renamed_has_both_names(keyword: str) -> None:
-    # The manual's sample of a Paxos Prepare message.
-    datagram = message_examples()["prepare"].encode()
+    datagram = json.dumps(MESSAGES["prepare"]).encode()
 
     assert decode_envelope(**{keyword: datagram}) == decode_envelope(datagram)
 

@@ -70,3 +70,9 @@ def test_an_earlier_trace_is_checked() -> None:
     assert verdict.violation is None
     checked_invariants = verdict.judged
     assert len(checked_invariants) > 0
+
+
+def test_a_handwritten_trace_is_read() -> None:
+    events = read_trace(OLD_TRACE_PATH.with_name("handwritten.ndjson"))
+
+    assert [event.kind for event in events] == ["trace", "sent"]
