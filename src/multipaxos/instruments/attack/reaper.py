@@ -3,6 +3,7 @@ Kills leftover node processes when our fault-injection harness exits or is kille
 
 This runs as a script in a process of its own. The harness writes a line to its standard input with
 the process id of each node that starts, and the negated id of each node that has ended.
+Only a process that leaves its node's process group escapes.
 """
 
 import os

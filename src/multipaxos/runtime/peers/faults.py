@@ -3,6 +3,7 @@ Simulates network faults between servers, for experiments and tests.
 
 This layer exists only if it was requested at start-up; otherwise messages are sent directly. It is
 controlled through standard input, so only the server's parent process can change the faults.
+Each line is a JSON object, such as ``{"blocked": [["A", "B"]], "loss": 0.1, "delay_seconds": 1}``.
 """
 
 import json
