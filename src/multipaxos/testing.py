@@ -33,6 +33,8 @@ def temporary_store(**options: Unpack[EmbeddedOptions]) -> Iterator[Value]:
     Other clients reach it at the client's ``addresses``. *options* go to the embedded server, a
     :class:`~multipaxos.BlockingReplicatedValue`, for example your own state machine as *state*.
     Raises NotStartedError if the server does not answer within a few seconds.
+
+    If a test freezes the time, an absolute time, as in EXPIREAT, follows the frozen clock.
     """
     with ExitStack() as stack:
         directory = stack.enter_context(_temporary_directory())

@@ -40,6 +40,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     The keys are strings, and the values are stored as JSON. With *type*, they are objects of that
     type: a dataclass, a pydantic model, or anything else that msgspec knows.
 
+    Spell out a union for mypy too, as in ``ReplicatedDict[int | None]``.
+
     Within an atomic function (a transaction under ``@store.atomic``), it behaves like an ordinary
     dict, and a change in place is written too. With an asyncio store, it works only there.
 

@@ -137,6 +137,10 @@ class AsyncMethods(BaseStore):
         Make the plain *function* atomic, as :meth:`BlockingMethods.atomic` does. Await its calls.
 
         Concurrent calls run one after the other on the event loop, and share a commit.
+
+        FastAPI and tenacity accept the result as a coroutine function, but another atomic function
+        cannot call their wrappers. mypy expects an ``await`` at a nested call, so call an
+        undecorated function there.
         """
         return self._atomic_runner.wrap(function)
 
@@ -431,6 +435,9 @@ class AsyncMethods(BaseStore):
         Return the members as one server knows them, including those that do not vote yet.
 
         Raises CommandError if an older version created the cluster and some servers still run it.
+
+        A server that is cut off reports outdated members and rules, and refuses changes. Call
+        :meth:`get` first, which moves a client to a server that reaches a majority.
         """
         return require_members(await self._member_list()).members
 

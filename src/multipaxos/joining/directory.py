@@ -18,6 +18,9 @@ directory of the server ``app-0`` holds:
 - ``secret``: the generated secret, if none was given.
 - ``server.log``, ``server.log.1`` and ``server.note``: the log and the status file.
 - ``join.lock``, ``proxy.lock`` and ``cache.lock``: the lock files.
+
+On Linux, ``join`` writes nothing elsewhere. A client's directory need not be writable, except for
+``redis_url``.
 """
 
 import json

@@ -2,6 +2,9 @@
 Keeps our Redis proxy running, which forwards this host's Redis clients to the cluster.
 
 An application that has joined the cluster starts the proxy by asking for its URL, ``redis_url``.
+
+After a reload with other settings or secrets, the old proxy serves until it ends. The port is then
+closed for a moment.
 """
 
 import logging

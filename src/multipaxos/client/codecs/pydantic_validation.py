@@ -8,6 +8,10 @@ value, since it does not know all classes, and its JSON differs: for bytes, for 
 
 So msgspec has already parsed what pydantic checks. ``Annotated`` metadata that describes an
 encoding is skipped, and so is a validator of raw input that cannot take the parsed value.
+
+Such encodings include ``Base64Bytes`` and ``Json``. If a nested pydantic dataclass has such an
+encoding or validator, its validator methods are skipped too. To have every rule applied, make the
+outer class a pydantic model.
 """
 
 import dataclasses

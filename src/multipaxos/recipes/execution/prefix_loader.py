@@ -57,6 +57,9 @@ class Preloader:
 
     Its thread may begin before gevent patches the process. So that thread has a *pool* of its
     own, and shares nothing with the program but :attr:`loaded`.
+
+    If ``gevent.monkey`` is imported but has not patched by the time of a fork, the child only
+    inherits what its parent had loaded.
     """
 
     def __init__(self, store: Value, pool: SessionPool, prefix: str) -> None:
