@@ -10,6 +10,8 @@ when it is chosen, as linearizability requires. Otherwise, the next proposer che
 The history has only the writes that give a key a value. A key that is deleted, flushed or expired
 stays missing until such a write. So the transaction also checks, when it is applied, that as many
 of its keys exist as at the time of WATCH.
+
+Unlike in Redis, a BITFIELD that fails on a missing key may count as a write to that key.
 """
 
 from collections import OrderedDict

@@ -4,6 +4,9 @@ Counts the commands and errors of all clients of a server or our Redis proxy, fo
 A command that is submitted to the cluster is counted when its outcome arrives, and its time runs
 from its submission. Any other command, such as PING, is counted when it is read, with a time of
 zero.
+
+The commands that a script calls are not counted. A server counts a proxy's scripts as EVALSHA.
+Of several commands that were decided together, SLOWLOG may show only one.
 """
 
 import re

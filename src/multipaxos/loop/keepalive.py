@@ -5,6 +5,9 @@ TCP keepalive detects this on an idle connection. But it does not work while sen
 unacknowledged: in that case, Linux retransmits the data for a quarter of an hour. The option
 TCP_USER_TIMEOUT would shorten that time, but it would also drop a live client that merely pauses
 reading. So we regularly ask the kernel which connections get no acknowledgements.
+
+Detection takes up to a minute. Before Linux 6.15, it takes up to six minutes if the client had
+stopped reading.
 """
 
 import socket

@@ -14,6 +14,9 @@ in one transaction. The script returns the command's own reply, and has the clie
 
 In a transaction, the script must be refused as early as the command would be, when it is queued.
 Otherwise the rest of the transaction would run without it.
+
+``MONITOR`` and the command statistics show the script. A wrapped ``SORT`` also raises the keyspace
+event ``restore``. With ``CLIENT TRACKING``, a wrapped command counts as a read of its key.
 """
 
 from collections.abc import Iterator, Sequence

@@ -20,6 +20,13 @@ A client library uses these subcommands:
   ``gap`` gives a link, and means that you must ask another server for the missing changes.
 - ``BACKUP`` returns a link that the backup will include. ``BACKUP NEXT`` returns more lines: nil
   until the server reaches that link, and empty at the end. The client adds the checksum line.
+
+``MEMBERS`` returns the members and rules as JSON, and ``MEMBERS CHECK`` probes the members at once.
+To change the members, follow ``MEMBERS`` with ``ADD since uid peer client``, ``REMOVE since uid``
+or ``REPLACE since old uid peer client``. ``ADD`` and ``REPLACE`` may end with the initial members,
+which the new server needs, each as ``uid,peer,client``. ``RULES SET since name value`` changes a
+rule. A change has no effect if the members or rules have changed after the link *since*. The caller
+must make all other safety checks itself.
 """
 
 import re

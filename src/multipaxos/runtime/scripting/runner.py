@@ -27,6 +27,17 @@ effects are proposed only if it would do the same on the newer state. That requi
 
 If the check fails, the effects are dropped, and the script runs again. So letting the wrong write
 overtake can delay a script, but cannot make its result wrong.
+
+A lock's renewal must still wait for a slow script in these cases:
+
+- The script has read a time to live, an idle time or all keys, or is in its last attempt.
+- A key that the script has read expires during its second or a later attempt.
+- The renewal follows a waiting write on the same connection.
+- The renewal is a script, and was batched into one request with the slow script.
+- The renewal is a script, and other slow scripts that were tried meanwhile have not stopped yet.
+
+Without a master, writes at other servers do not wait, so they can make every attempt fail. Each
+write then also needs its own link, so hundreds of waiting writes delay later ones by seconds.
 """
 
 from collections.abc import Callable, Sequence

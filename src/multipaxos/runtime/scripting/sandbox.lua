@@ -3,6 +3,9 @@
 -- Scripts share this environment, so all of its tables are read-only. The functions in `host` are
 -- written in Python. They are kept only in upvalues, which no script can reach without the debug
 -- library.
+--
+-- Unlike in Redis, `pairs` and `rawget` find nothing in a library or in `_G`. Scripts have no
+-- `load`, `getfenv` or `setfenv`. `struct` supports integers of up to eight bytes.
 
 local host, make, encode_reply, limits = ...
 local checked, survived = limits.checked, limits.survived
