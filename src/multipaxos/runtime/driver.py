@@ -145,6 +145,7 @@ class Driver:
 
     If the disk is slow or a save is large, *worker* runs the save in the background. New events
     wait in a backlog meanwhile, so each event is finished before the next one begins.
+    An embedded server has no *worker*, so all its saves block.
 
     During a background save, the rest of the server keeps running, and may read the results of
     decided log entries. That would be unsafe if an entry was decided by a vote that is not on disk

@@ -18,6 +18,8 @@ Whenever heartbeats fail, the master falls back to a bid. No bid can overtake a 
 apply, so meanwhile the master keeps sending requests, even if its lease has expired. It then counts
 only the grants for a request of this instance, in which it has promised nothing. ``spec/`` has the
 proof.
+
+If a master can send but not receive, its last bid delays the failover by half a lease.
 """
 
 from dataclasses import dataclass, replace

@@ -130,6 +130,10 @@ def _attach(keyspace: Keyspace, key: str, lease_key: str, value: str) -> Result:
     Make *key* expire together with the key *lease_key*, provided that *key* has this *value*.
 
     The lease key (``anchorkey`` in the syntax) must have an expiry time of its own.
+
+    A client can thus keep many keys alive by renewing one. Once the lease key expires or is
+    deleted, the next links remove its keys. TTL reports -1 for an attached key, and setting or
+    clearing that key's expiry detaches it.
     """
     if (
         key == lease_key

@@ -12,7 +12,8 @@ No client can forge a header or name a page. Headers and page keys begin with BA
 marks binary data, and then a character that Base64 never uses.
 
 Deleting a collection removes only its header. Later writes free its pages, which are charged to the
-quota until then. :mod:`multipaxos.machines.collections.tree` has the tree's algorithms.
+quota and included in backups until then. A COPY is charged and saved in full.
+:mod:`multipaxos.machines.collections.tree` has the tree's algorithms.
 """
 
 from collections.abc import Callable, Iterable, Iterator

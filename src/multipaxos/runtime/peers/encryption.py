@@ -18,7 +18,8 @@ A recorded message can be replayed until the key is changed. The data stays safe
 delays and duplicates, requests have ids, position reports echo a nonce, and each lease renewal is
 granted only once. But a replay can make a dead server look alive, which blocks a recovery. It can
 apply a forwarded write that was never applied or answered. After a recovery or a restore, it can
-make a server stop, or join the old chain.
+make a server stop, or join the old chain. A replayed lease renewal that a server had missed can
+delay, once, the moment when that server notices that it is cut off.
 
 Importing the ``cryptography`` library slows start-up noticeably, so only servers that have a key
 import it.

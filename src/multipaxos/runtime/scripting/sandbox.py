@@ -1,4 +1,9 @@
-"""A Lua 5.1 interpreter in which scripts reach nothing but Redis commands."""
+"""
+A Lua 5.1 interpreter in which scripts reach nothing but Redis commands.
+
+A result may depend on the server that runs the script: ``math`` uses its C library, and its locale
+decides which characters are letters. All servers still store the same data.
+"""
 
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence

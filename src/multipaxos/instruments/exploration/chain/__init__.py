@@ -3,4 +3,12 @@ The model checker's model of whole servers: a few links, with leases, restarts a
 
 Read the modules in this order: ``bounds``, ``events``, ``model``, ``server``, ``states``,
 ``history``, ``checker``, ``replay``, ``case``.
+
+The command for pipelining in docs/checking.md stays under a million states with any of these:
+
+- ``--writes 1 --crashes 1``: a rival and a crash.
+- ``--swaps 1 --reads 1 --firings 1 --proposers 1``: a lease renewal and a read.
+- ``--swaps 1 --firings 1 --links 4``: a renewal or a rival's election, and one more link.
+- ``--swaps 1 --leaves 1``: the master leaves.
+- ``--swaps 1 --servers 3``: a third server. Adding a rival makes over six million states.
 """

@@ -1,4 +1,8 @@
-"""The requests (calls) of simulated clients, and the real server code that receives them."""
+"""
+The requests (calls) of simulated clients, and the real server code that receives them.
+
+These requests skip the code that coalesces several requests into one.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
