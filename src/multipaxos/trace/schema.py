@@ -14,6 +14,11 @@ Notes for a tool that reads traces:
 - A lease's ``seconds`` are on the server's clock, but ``from`` and ``until`` are trace times.
 - To count votes, use the latest ``members``, or else the header's ``servers``. ``quorums`` in
   ``about`` overrides the quorum sizes. An ``Accepted`` may omit its value.
+- A command that is refused at once, because no majority answers, does not appear.
+- ``resolved`` has no ``acceptors`` if the server was told which proposal won.
+- Events that depend on a save follow its ``saved``. A timer's ``after`` counts from the start of
+  the event that set it.
+- If writing fails, the trace ends and the server continues.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

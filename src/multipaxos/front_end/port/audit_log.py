@@ -2,6 +2,9 @@
 Keeps the audit log, which records who has changed data, and logs administrative commands.
 
 Administrative commands are recorded in the ordinary log, which is meant for the operator.
+
+A write that names several databases gets a line for each. A command with a ``link`` has run, even
+if it changed nothing. A key's bytes that are not valid UTF-8 appear as hexadecimal escapes.
 """
 
 import json

@@ -7,6 +7,11 @@ same cost, and refuse the same commands as too costly.
 A write, a transaction and the writes of a script all have the same cost limit. The memory that a
 command uses while it runs is limited too. Earlier versions of the state machine have other limits:
 see :mod:`.legacy_cost_limits`.
+
+The limits let one request read, search or trim a collection of a million short elements. They allow
+about 95,000 XREADGROUP or XCLAIM commands, 75,000 XAUTOCLAIM, 60,000 geo searches that store their
+result, or 25,000 PFMERGE. A command on a lock checks at most about 120,000 waiters, and leaves the
+rest to the next command.
 """
 
 from collections.abc import Callable

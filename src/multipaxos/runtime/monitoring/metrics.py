@@ -4,6 +4,8 @@ A server's Prometheus counters and histograms.
 Each server has its own registry, because one process may run several servers. Counts are kept as
 plain numbers: the Prometheus library's counters take a lock for each increment, which would slow
 down every write.
+
+Prometheus does not scrape all servers at the same moment, so it may briefly show two masters.
 """
 
 import time

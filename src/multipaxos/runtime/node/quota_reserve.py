@@ -13,6 +13,10 @@ The server writes that limit into the request, and the state machine only compar
 heuristic can therefore change with any release, for example to recognize another library. It builds
 on the rules of state machine version 7, which are frozen because old links are replayed with them.
 So make any change in :func:`reserve_fraction`, on top of those rules. See also docs/quota.md.
+
+A worker's write may still get OOM if it had no dry run, and other clients use up the last
+``NEAR_LIMIT_MIB`` while it is in flight. Writes that are in flight together can exceed the space
+that is set aside for database 0 by their own size.
 """
 
 from collections.abc import Sequence

@@ -2,6 +2,8 @@
 Stores a server's links, Paxos votes and state in an SQLite database.
 
 Each save is one small transaction. The *votes* are the server's Paxos promise and acceptance.
+
+The stored changes may take up to about four times the size of the data.
 """
 
 import sqlite3
