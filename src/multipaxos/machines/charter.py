@@ -84,6 +84,8 @@ class UsersFile:
     """
     The file of user accounts that the servers share. The replicated log only stores it.
 
+    Its password hashes are in the state files, but never in a reply, a backup or a trace.
+
     See :mod:`multipaxos.configuration.user_editions` for how the servers tell which file is newer.
     """
 
