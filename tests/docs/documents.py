@@ -35,7 +35,7 @@ def documents() -> list[str]:
     at_root = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")
     packages = sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("packaging/*/README.md"))
     below_docs = sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md"))
-    return [*at_root, *packages, *below_docs]
+    return [*at_root, "tools/README.md", *packages, *below_docs]
 
 
 def read(document: str) -> str:
@@ -79,14 +79,6 @@ def rewrite(block: Block, text: str) -> None:
     last = block.line + len(block.text.splitlines())
     assert "".join(lines[first:last]) == block.text, f"{block.location} has moved: run this again"
     path.write_text("".join([*lines[:first], text, *lines[last:]]), encoding="utf-8")
-
-
-def section(document: str, heading: str) -> str:
-    """Return the text below *heading*, up to the next heading of the same or a higher level."""
-    level = len(heading) - len(heading.lstrip("#"))
-    _, found, rest = read(document).partition(f"\n{heading}\n")
-    assert found, f"{document} has no heading {heading!r}"
-    return re.split(rf"^#{{1,{level}}} ", rest, maxsplit=1, flags=re.MULTILINE)[0]
 
 
 def _parse_blocks(document: str, text: str) -> list[Block]:

@@ -2,8 +2,8 @@
 Every code block in the documentation is executed, or checked against the code.
 
 A block's kind is the info string of its fence, and selects a check in ``CHECKS``. "Live" blocks
-need real servers. ``multipaxos attack`` is our Maelstrom-style tester, "hall" is the manual's
-example application, and strategies are the mixins that make up a replica.
+need real servers. ``multipaxos attack`` is our Maelstrom-style tester, and "hall" is the manual's
+example application.
 """
 
 import contextlib
@@ -30,20 +30,18 @@ from tests.docs.documents import (
     blocks_in,
     documents,
     files_defined_before,
+    read,
     rewrite,
 )
-from tests.docs.wire import expand_placeholders, message_examples
 from tests.docs.write_diagram import diagram_of_a_write
 
 from multipaxos import trace
-from multipaxos.composition import compose, describe_strategies, strategy_names
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.users import parse_users
 from multipaxos.instruments.attack.cluster import init_line
 from multipaxos.instruments.attack.protocol import Message, parse_control_message
 from multipaxos.joining.settings import ENVIRONMENT_VARIABLES
 from multipaxos.patroni.config_section import read_section
-from multipaxos.runtime import codec
 from multipaxos.runtime.storage.backup_file import BackupReader
 
 # -------------------------------------------------------------------------- one check for each kind
@@ -75,23 +73,6 @@ def check_pyproject(block: Block, _directory: Path) -> None:
         project = ROOT / requirement.partition("#subdirectory=")[2] / "pyproject.toml"
         metadata = tomllib.loads(project.read_text("utf-8"))["project"]
         assert metadata["name"] == requirement.split()[0]
-
-
-def check_datagram(block: Block, _directory: Path) -> None:
-    """Check that the message survives a round trip through the codec."""
-    datagram = codec.encode_envelope(codec.decode_envelope(block.text.encode()))
-    assert json.loads(datagram) == json.loads(block.text)
-
-
-def check_snapshot(block: Block, _directory: Path) -> None:
-    """Compare the block with the snapshot in the catch-up example, which another test decodes."""
-    assert json.loads(message_examples()["catch_up"])["snapshot"] == json.loads(block.text)
-
-
-def check_votes_and_snapshot(block: Block, _directory: Path) -> None:
-    """Check that the durable state survives a round trip through the codec."""
-    state = codec.decode_state(expand_placeholders(block.text).encode())
-    assert json.loads(codec.encode_state(state)) == json.loads(expand_placeholders(block.text))
 
 
 def check_backup(block: Block, _directory: Path) -> None:
@@ -189,10 +170,18 @@ def check_layers(block: Block, _directory: Path) -> None:
     assert documented == enforced
 
 
-def check_scenario(block: Block, _directory: Path) -> None:
-    """Check that the block appears verbatim in a simulator script or its expected output."""
-    scenarios = (ROOT / "src/multipaxos/instruments/scenarios").glob("*.txt")
-    assert any(block.text in path.read_text(encoding="utf-8") for path in scenarios)
+def check_example_commands(block: Block, _directory: Path) -> None:
+    """Check that the example's guide has each command, for some server. tests/example runs it."""
+    commands = re.findall(r"python [^#\n]*\w", block.text)
+    assert commands
+    for command in commands:
+        pattern = re.sub(r"\b[ABC]\b", "[ABC]", re.escape(command))
+        assert re.search(rf"(?m)^\$ {pattern}( +#|$)", read("example/README.md")), command
+
+
+def check_example_output(block: Block, _directory: Path) -> None:
+    """Check that the block is a part of the output in the example's guide."""
+    assert block.text in read("example/README.md")
 
 
 def check_live_console(block: Block, _directory: Path) -> None:
@@ -259,23 +248,19 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "yaml kubernetes": check_stateful_set,
     "yaml pod": check_one_off_pod,
     "yaml cronjob": check_one_off_pod,
-    "json datagram": check_datagram,
-    "json snapshot": check_snapshot,
-    "json state": check_votes_and_snapshot,
     "json backup": check_backup,
     "json trace": check_trace,
     "text picture": checked_by_another_test,
-    "text stack": checked_by_another_test,
     "text one-value": checked_by_another_test,  # tests/spec compares it.
     "text exchange": check_attack_transcript,
     "text layers": check_layers,
     "text runtime-layers": check_layers,
     "text machine-layers": check_layers,
-    "text scenario": check_scenario,
+    "text example": check_example_output,
+    "console example": check_example_commands,
     "console": check_serverless_console,
     "console live": check_live_console,
     "console course": check_serverless_console,  # From our Paxos course; tests/attack runs it.
-    "console hall": checked_by_another_test,  # tests/live/test_objects.py runs it.
     "console join": checked_by_another_test,  # tests/live/test_join_guide.py runs it.
     "console compose": check_procedure,
     "console kubernetes": check_procedure,
@@ -312,14 +297,8 @@ def importable(files: dict[str, str], directory: Path) -> Iterator[None]:
                 sys.modules.pop(Path(name).stem, None)
 
 
-def describe_master_strategies() -> str:
-    """Return the strategies of a server that seeks mastership, as it prints them."""
-    return describe_strategies(compose(strategy_names(master=True))) + "\n"
-
-
 BLOCK_GENERATORS = {
     "text picture": diagram_of_a_write,
-    "text stack": describe_master_strategies,
 }
 
 

@@ -1,43 +1,13 @@
 """
-The intervals, limits and line counts in the manual's prose match the code.
+The line counts in README.md and ARCHITECTURE.md match the code.
 
 The instruments are the tools for testing and study, and the lab is their browser interface.
-"Embedding" means running a server inside an application.
 """
 
 import re
 
 import pytest
 from tests.docs.documents import ROOT, read
-
-from multipaxos.client.sessions.pool import SESSIONS_MAX
-from multipaxos.embedding.supervisor import REMINDER_SECONDS, RESTART_SECONDS
-from multipaxos.patroni.health import (
-    CHECK_INTERVAL_SECONDS,
-    CHECKS_PER_REMINDER,
-    PROBE_SECONDS,
-    PROBES,
-)
-from multipaxos.runtime.peers.resolver import RESOLVE_SECONDS
-
-WARNING_SECONDS = CHECKS_PER_REMINDER * (CHECK_INTERVAL_SECONDS + PROBES * PROBE_SECONDS)
-
-
-@pytest.mark.parametrize(
-    "page, phrase",
-    [
-        ("patroni", f"is repeated every {WARNING_SECONDS:g} s"),
-        ("patroni", f"start again every {RESTART_SECONDS:g} s"),
-        ("reference/clients", f"at most {SESSIONS_MAX} requests in flight"),
-        ("reference/configuration", f"names are resolved every {RESOLVE_SECONDS:g} s"),
-        ("reference/embedding", f"It tries every {RESTART_SECONDS:g} s"),
-        ("reference/embedding", f"logs the reason every {REMINDER_SECONDS:g} s"),
-        ("reference/embedding", f"says so there every {REMINDER_SECONDS:g} s"),
-    ],
-)
-def test_a_documented_number_matches_the_code(page: str, phrase: str) -> None:
-    """Other tests patch or import these constants, so they would pass with any value."""
-    assert phrase in " ".join(read(f"docs/{page}.md").split())
 
 
 def count_lines(*folders: str) -> int:

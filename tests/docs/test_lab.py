@@ -1,17 +1,15 @@
 """
-The manual's description of the lab is complete, and its URLs into the lab work.
+The manual's URLs into the lab work, and the docstring of a run's JSON matches a real run.
 
 The lab is a web page that replays runs of a simulated cluster. Its story is an illustrated
 tutorial, whose frames the manual calls pictures.
 """
 
-import dataclasses
 import re
 from itertools import takewhile
 
 import pytest
 from tests.docs.documents import LOCAL_LAB_URL, documents, read
-from tests.docs.tables import table_rows
 
 from multipaxos.instruments.cli.options import DEFAULT_LAB_PORT
 from multipaxos.instruments.diagram.index import STEP_START_EVENT_KINDS
@@ -21,8 +19,6 @@ from multipaxos.instruments.lab.run_json import RunJson, script_run_to_json
 from multipaxos.instruments.lab.script_runner import run_script
 from multipaxos.instruments.lab.story.chapter_parser import chapters
 from multipaxos.instruments.lab.story.navigation import build_navigation
-
-PAGE = "docs/reference/lab.md"
 
 NAME = re.compile(r"``(\w+)``")
 SIGNIFICANT_EVENT_KINDS = {
@@ -51,17 +47,6 @@ def documented_fields() -> dict[str, str]:
     return dict(field_entry.findall(run_json.__doc__))
 
 
-def test_every_argument_of_a_simulation_is_described_with_its_default() -> None:
-    described = [
-        (name.strip("`"), default.strip("`"))
-        for name, default, _ in table_rows(read(PAGE), ("argument", "default", "meaning"))
-    ]
-
-    assert described == [
-        (field.name, repr(field.default)) for field in dataclasses.fields(Simulation)
-    ]
-
-
 def test_every_field_of_a_run_is_described(run: RunJson) -> None:
     assert documented_fields().keys() == run.keys()
 
@@ -75,14 +60,6 @@ def test_every_nested_field_of_a_run_is_documented(run: RunJson, field: str) -> 
 
     assert run[field], "a run without any shows nothing"
     assert set(run[field][0]) <= set(NAME.findall(described))
-
-
-def test_every_option_of_the_share_panel_is_documented() -> None:
-    view = read("src/multipaxos/instruments/lab/static/share-view.js")
-    offered = set(re.findall(r'\["[\w-]+", "([^"]+)"[,\]]', view))
-    listed = ", ".join(choice for choice, _ in table_rows(read(PAGE), ("to share", "what you get")))
-
-    assert offered == set(listed.split(", "))
 
 
 def test_links_into_the_lab_lead_to_the_picture_or_run_that_they_name() -> None:

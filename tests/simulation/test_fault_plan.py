@@ -7,8 +7,6 @@ delays. A bridge is a partition in which one server still reaches both sides.
 The fault levels rise from "none" through "calm" and "rough" to "cruel".
 """
 
-from pathlib import Path
-
 import pytest
 
 from multipaxos.instruments.simulation.nemesis.fault_plan import (
@@ -142,21 +140,3 @@ def test_a_fault_fits_clusters_of_every_size(servers: int) -> None:
             assert {*left, *right, fault.target(uids)} == set(uids)
             assert len(left) + len(right) == servers - 1
     assert targets == set(uids)
-
-
-def test_the_reference_lists_every_level_and_every_fault_probability() -> None:
-    page = Path(__file__).parents[2] / "docs/reference/simulation.md"
-    rows = [
-        [cell.strip(" `%") for cell in line.split("|")[1:-1]]
-        for line in page.read_text(encoding="utf-8").splitlines()
-        if line.startswith("| `")
-    ]
-
-    described = {row[0]: row[1] for row in rows}
-
-    assert set(FAULT_LEVELS) <= set(described)
-    for kind in FaultKind:
-        highest = max(
-            random_fault_plan(seed, "rough").probabilities.get(kind, 0.0) for seed in SEEDS
-        )
-        assert float(described[kind]) / 100 * 0.9 < highest <= float(described[kind]) / 100
