@@ -164,9 +164,9 @@ one-value: test-venv  ## prove that one instance of Paxos is safe; WITHOUT=RULE 
 site: docs
 
 docs: docs-venv  ### put the manual, the story and the lab into build/site, for any web host
-	@$(BIN)/python tools/site/make.py
+	@$(BIN)/python -m tools.site.make
 	@$(BIN)/multipaxos lab --export build/site
-	@$(BIN)/python tools/site/join.py
+	@$(BIN)/python -m tools.site.join
 
 screenshots: test-venv  ## retake the pictures of the lab, if there is a browser
 	$(BIN)/python -m tools.screenshots

@@ -16,29 +16,34 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
-def page() -> str:
-    """Return the page for users of the service."""
-    return api.pages(Path(__file__).parents[2])["docs/reference/api-service.md"]
+def pages() -> dict[str, str]:
+    return api.reference().pages
 
 
-def test_each_method_has_its_own_parameters_and_docstring(page: str) -> None:
+def test_no_page_has_so_many_code_blocks_that_it_loads_slowly(pages: dict[str, str]) -> None:
+    assert [path for path, text in pages.items() if text.count("```py") > 80] == []
+
+
+def test_each_method_has_its_own_parameters_and_docstring(pages: dict[str, str]) -> None:
     """The methods of asyncio recipes are wrapped in descriptors, which must not show."""
-    modules = dict(re.findall(r"(?m)^### `(\w+)` \{#([\w.]+)\.\w+\}", page))
-    entries = re.findall(
-        r"(?s)\{#(\w+)\.(\w+)\}\n\n```python\n(?:async )?def(.*?)```\n\n(\w*)", page
-    )
-    methods = [entry for entry in entries if entry[0] in modules]
+    entry = re.compile(r"(?s)\{#([A-Z]\w+)\.(\w+)\}\n\n```python\n(?:async )?def(.*?)```\n\n(\w*)")
+    methods = [
+        (owner, *details, Path(path).stem.removesuffix(f".{owner}"))
+        for path, text in pages.items()
+        for owner, *details in entry.findall(text)
+    ]
 
-    assert ("AsyncQueue", "take") in [entry[:2] for entry in methods]
-    for owner, name, signature, first_word in methods:
-        method = getattr(getattr(import_module(modules[owner]), owner), name)
+    assert ("AsyncQueue", "take") in [method[:2] for method in methods]
+    for owner, name, signature, first_word, module in methods:
+        method = getattr(getattr(import_module(module), owner), name)
         parameters = [key for key in inspect.signature(method).parameters if key[0] != "_"]
         assert [key for key in parameters if key not in f"self {signature}"] == [], (owner, name)
         assert str(inspect.getdoc(method)).startswith(first_word), (owner, name)
 
 
-def test_the_options_of_a_recipe_are_spelled_out(page: str) -> None:
+def test_the_options_of_a_recipe_are_spelled_out(pages: dict[str, str]) -> None:
     """The source declares the options only once, for all recipes."""
+    page = "".join(pages.values())
     queue = page.partition("class Queue(")[2].partition("```")[0]
 
     assert "session: Store | Session," in queue

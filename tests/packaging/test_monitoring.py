@@ -19,7 +19,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 import yaml
-from tests.runtime.monitored_server import MonitoredServer
+from harness.virtual.monitored_server import MonitoredServer
 
 from multipaxos.client.servers import Servers
 from multipaxos.proxy.metrics_and_health import ProxyMetricsAndHealth

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 from harness.virtual.cluster import Cluster
-from tests.runtime.monitored_server import MonitoredServer
+from harness.virtual.monitored_server import MonitoredServer
 
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope, Sync

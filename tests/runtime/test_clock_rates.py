@@ -6,7 +6,7 @@ reading. MonitoredServer is a server with health checks, in virtual time.
 """
 
 import pytest
-from tests.runtime.monitored_server import MonitoredServer
+from harness.virtual.monitored_server import MonitoredServer
 
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.instruments.simulation.cluster import SimulatedCluster

@@ -8,7 +8,7 @@ MonitoredServer is a server in virtual time. A Sync message reports the sender's
 from collections import Counter
 from pathlib import Path
 
-from tests.runtime.monitored_server import MonitoredServer
+from harness.virtual.monitored_server import MonitoredServer
 
 from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.runtime.node.health import WINDOW_SECONDS, RecentCounts, disk_space_at

@@ -16,9 +16,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from harness.virtual.monitored_server import MonitoredServer, samples
 from prometheus_client import REGISTRY
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
-from tests.runtime.monitored_server import MonitoredServer, samples
 from twisted.internet.testing import MemoryReactorClock
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown

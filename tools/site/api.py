@@ -1,5 +1,5 @@
 """
-Make the API reference from the docstrings: a page for each section of the list of public names.
+Make the API reference from the docstrings: a page for each module, and for each large class.
 
 pdoc finds the members of each class, the docstrings of fields, and the signatures. It looks at the
 imported objects, so the reference also has the methods that the source derives from coroutines.
@@ -13,21 +13,16 @@ from collections.abc import Iterator
 from dataclasses import is_dataclass
 from importlib import import_module
 from inspect import Parameter
-from pathlib import Path
-from typing import Any, Unpack, get_args, get_origin, get_type_hints
+from typing import Any, NamedTuple, Unpack, get_args, get_origin, get_type_hints
 
 from pdoc.doc import Class, Doc, Function, Module, Variable
+from tools.site.paths import ROOT
 
 from multipaxos.recipes.base.recipe import RecipeOptions, StoreOrSession
 
 LIST = "docs/reference/public-api.md"
-PAGES = {
-    "To use the service": "service",
-    "To write strategies and state machines": "strategies",
-    "To build tools around servers": "tools",
-    "To watch and test runs": "instruments",
-}
-"""The page for each section of the list, in the order of the menu."""
+SHARED_PAGE_MEMBERS_MAX = 4
+"""A class with more members gets its own page. A page with hundreds of signatures loads slowly."""
 FIRST = ("join", "join_async", "connect", "connect_async", "Value", "ReplicatedDict", "Lock")
 """The names that most readers look for. The others follow in the order of the list."""
 WITH_MEMBERS = ("multipaxos", "multipaxos.client", "multipaxos.recipes", "composable_paxos")
@@ -38,40 +33,78 @@ OURS = "multipaxos", "composable_paxos"
 VALUE_LENGTH_MAX = 100
 
 
-def pages(root: Path) -> dict[str, str]:
-    """Return the text of each page by its path, and that of the list with links to the pages."""
+class Reference(NamedTuple):
+    """The API reference."""
+
+    pages: dict[str, str]
+    """The text of each page by its path, including the list with links to the other pages."""
+    menu: list[dict[str, object]]
+    """A group for each section of the list."""
+
+
+def reference() -> Reference:
+    """Describe all names in the list of public names."""
     # pdoc quotes an annotation that it cannot resolve, which is good enough.
     warnings.filterwarnings("ignore", "Error parsing type annotation")
-    listing = (root / LIST).read_text(encoding="utf-8")
-    page_texts = {}
-    anchors: dict[int, str] = {}
-    for title, page in PAGES.items():
-        section = listing.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
-        parts = [
-            f"# API: {title.lower()}",
-            "The [list of public names](public-api.md) is the index.",
-        ]
+    listing = (ROOT / LIST).read_text(encoding="utf-8")
+    pages = {}
+    menu: list[dict[str, object]] = []
+    targets: dict[object, str] = {}
+    for section in listing.split("\n## ")[1:]:
+        group = []
         for row in re.finditer(r"(?m)^\| `([\w.]+)` \|(.*)\|$", section):
             module = row[1]
-            names = re.findall(r"`(\w+)`", row[2])
-            links = []
-            entries = []
-            for name in sorted(names, key=lambda name: (*FIRST, name).index(name)):
-                public_object = getattr(import_module(module), name)
-                anchor = f"api-{page}.md#{module}.{name}"
-                # A class or function that several modules offer is shown once.
-                is_shared = inspect.isclass(public_object) or inspect.isfunction(public_object)
-                first = anchors.setdefault(id(public_object), anchor) if is_shared else anchor
-                links.append(f"[`{name}`]({first})")
-                if first == anchor:
-                    entries += _entry(_describe(module, name), module, name)
-            options = ["### `Options`", _markdown(inspect.getdoc(RecipeOptions))]
-            lead = options if module == "multipaxos.recipes" else []
-            if entries:
-                parts += [f"## `{module}`", *lead, *entries]
-            listing = listing.replace(row[0], f"| `{module}` | {', '.join(links)} |")
-        page_texts[f"docs/reference/api-{page}.md"] = "\n\n".join(parts) + "\n"
-    return page_texts | {LIST: listing}
+            names = sorted(
+                re.findall(r"`(\w+)`", row[2]), key=lambda name: (*FIRST, name).index(name)
+            )
+            module_pages = _module_pages(module, names, targets)
+            pages.update(module_pages)
+            paths = list(module_pages)
+            group.append(
+                {module.removeprefix("multipaxos."): paths if len(paths) > 1 else paths[0]}
+            )
+            listing = listing.replace(row[0], f"| `{module}` | {_links(module, names, targets)} |")
+        if group:
+            menu.append({section.partition("\n")[0]: group})
+    return Reference(pages | {LIST: listing}, menu)
+
+
+def _module_pages(module: str, names: list[str], targets: dict[object, str]) -> dict[str, str]:
+    """
+    Return the page of *module*, and the pages of its large classes, by their paths.
+
+    *targets* records where each object is described. Objects that it already has only get a link.
+    """
+    class_pages = {}
+    entries = []
+    if module == "multipaxos.recipes":
+        entries += ["## `Options`", _markdown(inspect.getdoc(RecipeOptions))]
+    for name in names:
+        if _identity(module, name) in targets:
+            continue
+        entry = list(_entry(_describe(module, name), module, name))
+        if sum(part.startswith("### ") for part in entry) > SHARED_PAGE_MEMBERS_MAX:
+            target = f"{module}.{name}.md"
+            lead = [f"# {name}", f"Import this class from [`{module}`]({module}.md)."]
+            promoted = [part.removeprefix("#") for part in entry[1:]]
+            class_pages[f"docs/api/{target}"] = "\n\n".join(lead + promoted) + "\n"
+        else:
+            target = f"{module}.md#{module}.{name}"
+            entries += entry
+        targets[_identity(module, name)] = target
+    text = "\n\n".join([f"# {module}", _links(module, names, targets), *entries]) + "\n"
+    return {f"docs/api/{module}.md": text} | class_pages
+
+
+def _identity(module: str, name: str) -> object:
+    """Return a key that is the same for all modules that offer one class or function."""
+    public_object = getattr(import_module(module), name)
+    is_shared = inspect.isclass(public_object) or inspect.isfunction(public_object)
+    return public_object if is_shared else (module, name)
+
+
+def _links(module: str, names: list[str], targets: dict[object, str]) -> str:
+    return ", ".join(f"[`{name}`](../api/{targets[_identity(module, name)]})" for name in names)
 
 
 def _describe(module: str, name: str) -> Doc[Any]:
@@ -79,7 +112,7 @@ def _describe(module: str, name: str) -> Doc[Any]:
     if inspect.isfunction(public_object) or (
         inspect.isclass(public_object) and not hasattr(public_object, "__origin__")
     ):
-        kind = Class if inspect.isclass(public_object) else Function
+        kind: type[Doc[Any]] = Class if inspect.isclass(public_object) else Function
         defined_in = public_object.__module__
         qualname = public_object.__qualname__
         return kind(defined_in, qualname, public_object, (defined_in, qualname))
@@ -103,7 +136,7 @@ def _variable(module: str, name: str) -> Doc[Any]:
 
 
 def _entry(doc: Doc[Any], module: str, name: str) -> Iterator[str]:
-    yield f"### `{name}` {{#{module}.{name}}}"
+    yield f"## `{name}` {{#{module}.{name}}}"
     if isinstance(doc, Class):
         yield from _class(doc, name, has_members=module in WITH_MEMBERS)
         return
@@ -130,12 +163,13 @@ def _class(doc: Class, name: str, *, has_members: bool) -> Iterator[str]:
             yield _code(f"class {name}({bases})")
     yield _markdown(doc.docstring)
     if constructor and "__init__" in vars(doc.obj) and not is_dataclass(doc.obj):
-        yield _markdown(inspect.getdoc(doc.obj.__init__) if doc.obj.__init__.__doc__ else "")
+        initializer = vars(doc.obj)["__init__"]
+        yield _markdown(inspect.getdoc(initializer) if initializer.__doc__ else "")
     if not has_members:
         return
     for key, member in members.items():
         if key[0] != "_" and key not in INTERNAL and member.docstring:
-            yield f"#### `{key}` {{#{name}.{key}}}"
+            yield f"### `{key}` {{#{name}.{key}}}"
             if isinstance(member, Function):
                 yield _code(_signature(member, key, getattr(doc.obj, key)))
             elif isinstance(member, Variable):
@@ -173,7 +207,7 @@ def _shorten_types(text: str) -> str:
     """Leave out the modules of types, and call a recipe's first argument what the manual does."""
     text = re.sub(r"<class '([\w.]+)'>", r"\1", text).replace("= Ellipsis", "= ...")
     text = re.sub(r"\b(?:[a-z_]\w*\.)+(?=[A-Z])|~(?=[A-Z])", "", text)
-    return re.sub(f"'?{re.escape(StoreOrSession)}'?", "Store | Session", text)
+    return re.sub(f"'?{re.escape(str(StoreOrSession))}'?", "Store | Session", text)
 
 
 def _code(text: str) -> str:

@@ -9,7 +9,9 @@ import re
 import shutil
 from pathlib import Path
 
-BUILD = Path(__file__).resolve().parents[2] / "build"
+from tools.site.paths import ROOT
+
+BUILD = ROOT / "build"
 SITE = BUILD / "site"
 MANUAL = BUILD / "manual/site"
 

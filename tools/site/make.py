@@ -2,8 +2,8 @@
 Build the manual as a static site: the first step of ``make docs``.
 
 The documents are written for people who read them in the repository. This copies them to
-``build/manual``, makes the menu from the tables in docs/README.md, adds the API reference, and
-runs the site generator Zensical. A broken link is an error.
+``build/manual``, makes the menu from the tables in docs/README.md, adds the long lists and the API
+reference, and runs the site generator Zensical. A broken link is an error.
 """
 
 import json
@@ -13,16 +13,22 @@ import subprocess
 import sys
 from pathlib import Path
 
-import api
+from tools.site import api
+from tools.site.generated import list_pages
+from tools.site.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 HERE = Path(__file__).parent
 BUILD = ROOT / "build/manual"
 STYLESHEET = ROOT / "src/multipaxos/instruments/lab/static/look.css"
 
-OTHERS = ("CONTRIBUTING.md", "CHANGELOG.md", "benchmarks/README.md")
-"""Pages that the menu has below its last heading."""
-SOURCE_LINK = re.compile(r"(?<=\]\()[\w./]+\.py(?=\))")
+OTHERS = {
+    "Everyone": {"Benchmarks": "benchmarks/README.md", "Changelog": "CHANGELOG.md"},
+    "Contributors": {"Contributing": "CONTRIBUTING.md", "Tools": "tools/README.md"},
+}
+"""Pages that end a group of the menu, unless docs/README.md lists them."""
+LANGUAGES = {"py": "python", "yml": "yaml", "json": "json", "toml": "toml", "txt": "text"}
+"""The language of each kind of source file that a page may link to, by its suffix."""
+SOURCE_LINK = re.compile(rf"(?<=\]\()[\w./-]+\.(?:{'|'.join(LANGUAGES)})(?=\))")
 """The target of a link to a source file. The site shows each such file as a page."""
 
 
@@ -30,24 +36,21 @@ def main() -> int:
     """Build the site."""
     shutil.rmtree(BUILD, ignore_errors=True)
     source = BUILD / "source"
-    documents = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
-    folders = "example", "example/store", "spec", "benchmarks", "tools/celery"
-    documents += [ROOT / folder / "README.md" for folder in folders]
-    for path in documents:
-        text = path.read_text(encoding="utf-8")
-        write_file(source / path.relative_to(ROOT), as_site(text))
+    lists = list_pages()
+    reference = api.reference()
+    for name, text in (documents() | lists | reference.pages).items():
+        write_file(source / name, as_site(text))
         for link in SOURCE_LINK.findall(text):
-            name = (path.parent / link).resolve().relative_to(ROOT)
-            write_file(source / f"{name}.md", as_page(name))
-    for name, text in api.pages(ROOT).items():
-        write_file(source / name, text)
+            linked = ((ROOT / name).parent / link).resolve().relative_to(ROOT)
+            write_file(source / f"{linked}.md", as_page(linked))
     shutil.copytree(ROOT / "docs/pictures", source / "docs/pictures")
     for name in ("iframe-worker.js", "site.css"):
         write_file(source / "assets" / name, (HERE / name).read_text("utf-8"))
     write_file(source / "assets/look.css", css_variables())
+    menu = as_toml([*manual_menu(), {"Lists": list(lists)}, {"API reference": reference.menu}])
     settings = (HERE / "zensical.toml").read_text(encoding="utf-8")
     write_file(
-        BUILD / "zensical.toml", settings.replace("[project]\n", f"[project]\nnav = {menu()}\n", 1)
+        BUILD / "zensical.toml", settings.replace("[project]\n", f"[project]\nnav = {menu}\n", 1)
     )
 
     zensical = Path(sys.executable).with_name("zensical")
@@ -56,6 +59,14 @@ def main() -> int:
         # Zensical's own page works only at the root of a host.
         shutil.copy(HERE / "404.html", BUILD / "site")
     return built.returncode
+
+
+def documents() -> dict[str, str]:
+    """Return the text of each checked-in page by its path."""
+    folders = "example", "example/store", "spec", "benchmarks", "tools", "tools/celery"
+    paths = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
+    paths += [ROOT / folder / "README.md" for folder in folders]
+    return {path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8") for path in paths}
 
 
 def write_file(path: Path, text: str) -> None:
@@ -75,7 +86,8 @@ def css_variables() -> str:
 def as_page(name: Path) -> str:
     """Return a page that shows the source file *name*, and that the search leaves out."""
     code = (ROOT / name).read_text(encoding="utf-8")
-    return f"---\nsearch:\n  exclude: true\n---\n\n# `{name}`\n\n`````python\n{code}`````\n"
+    language = LANGUAGES[name.suffix[1:]]
+    return f"---\nsearch:\n  exclude: true\n---\n\n# `{name}`\n\n`````{language}\n{code}`````\n"
 
 
 def as_site(text: str) -> str:
@@ -95,20 +107,18 @@ def as_site(text: str) -> str:
     return re.sub(r"`[^`\n]*`", lambda code: code[0].replace(r"\|", "|"), text)
 
 
-def menu() -> str:
-    """Return the menu as TOML: the headings and tables of the manual's first page."""
-    groups: list[dict[str, object]] = [{"multipaxos": "README.md"}]
+def manual_menu() -> list[dict[str, object]]:
+    """Return the menu of the checked-in pages: the headings and tables of docs/README.md."""
+    groups: list[dict[str, object]] = [{"multipaxos": "README.md"}, {"Contents": "docs/README.md"}]
     pages = (ROOT / "docs/README.md").read_text(encoding="utf-8")
     for group in pages.split("\n## ")[1:]:
         heading = group.partition("\n")[0]
         links = re.findall(r"^\| \[(.+?)\]\((.+?)\)", group, flags=re.MULTILINE)
-        groups.append(
-            {heading: [{title.replace("`", ""): within_root(page)} for title, page in links]}
-        )
-    reference = [{title: f"docs/reference/api-{page}.md"} for title, page in api.PAGES.items()]
-    groups.append({"API reference": reference})
-    groups.append({"Contribute": list(OTHERS)})
-    return as_toml(groups)
+        entries = [{title.replace("`", ""): within_root(page)} for title, page in links]
+        others = OTHERS.get(heading, {})
+        entries += [{title: page} for title, page in others.items() if f"/{page}) |" not in pages]
+        groups.append({heading: entries})
+    return groups
 
 
 def within_root(page: str) -> str:

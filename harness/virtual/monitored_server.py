@@ -55,6 +55,7 @@ class MonitoredServer:
         return getattr(self.node, name)
 
     def metric_values(self) -> dict[str, float]:
+        """Return the server's current samples, as :func:`samples` names them."""
         return samples(self.metrics)
 
     def sample_peer_clock(

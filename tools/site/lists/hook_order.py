@@ -1,5 +1,5 @@
 """
-Generates the manual's table of which strategies override each hook.
+Generates the site's table of which strategies override each hook.
 
 Strategies are the mixins that make up a replica, and hooks are the methods of its base class. The
 table also shows which overrides are bypassed by ``express``, the fast-path strategy.

@@ -1,16 +1,19 @@
 """
-The text of the manual's page on limits, with placeholders for the constants in the code.
+Lists the limits that a user can hit, with their values from the constants in the code.
 
-``generated.py`` fills in the values. ``test_generated.py`` checks that each ``*_MAX`` constant is
-either mentioned here or listed as internal. The lab is the browser UI for studying Paxos runs, and
-the proxy forwards Redis clients' commands to the servers.
+The lab is the browser UI for studying Paxos runs, and the proxy forwards Redis clients' commands to
+the servers.
 """
 
 import importlib
 import re
 from collections.abc import Mapping, Sequence
 
-from tests.docs.documents import read
+from tools.site.lists.markdown import (
+    bullet_list,
+    format_number,
+)
+from tools.site.paths import ROOT
 
 PLACEHOLDER = re.compile(r"<(?P<constant>[^>]+)>(?P<bytes> bytes)?")
 """Stands for the value of a constant. Round numbers of bytes are written with their unit."""
@@ -43,7 +46,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<machines.texts.sizes.REPLY_CHARACTERS_MAX> bytes."
         ),
         (
-            "The long replies that the servers keep in case a [proxy](proxy.md) retries a request: "
+            "The long replies that the servers keep in case a proxy retries a request: "
             "<chain.proxy_sessions.LARGE_RESULTS_BYTES_MAX> bytes in total."
         ),
         (
@@ -63,7 +66,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "The memory that one command of a write uses while it runs: "
             "<machines.keyspace.cost.COMMAND_MEMORY_BYTES_MAX> bytes. A write's [estimated "
-            "processor time](quota.md#costly-commands) is also limited."
+            "processor time](../quota.md) is also limited."
         ),
         (
             "A key: <machines.declaring.command_parser.KEY_CHARACTERS_MAX> bytes. A pattern for "
@@ -74,7 +77,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "value, but never more than <machines.collections.data_types.LARGE_ELEMENT_BYTES_MAX> "
             "bytes. With its control characters escaped as in JSON, the element must also fit in "
             "<machines.collections.data_types.LARGE_ELEMENT_JSON_BYTES_MAX> bytes. Only the quota "
-            "limits the number of elements in a [collection](explanation/collections.md)."
+            "limits the number of elements in a collection."
         ),
         (
             "The name of a field in a hash, or a member of a set: "
@@ -109,7 +112,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<text_file.DECOMPRESSED_CHARACTERS_MAX> bytes after decompression."
         ),
         (
-            "The objects with [unknown fields](reference/clients.md#unknown-fields) that a typed "
+            "The objects with [unknown fields](../objects.md#rolling-deployments) that a typed "
             "dict remembers: all that are still in use. It frees the others after reading about "
             "<client.codecs.origin_registry.SWEEP_BYTES_MIN> more bytes of such values, or more if "
             "many are in use."
@@ -274,228 +277,30 @@ BOUNDS: Mapping[str, Sequence[str]] = {
 }
 """The limits that a user can hit, by heading."""
 
-INTERNAL = frozenset(
-    {
-        "ADDRESS_LENGTH_MAX",
-        "ADMIN_COMMAND_CHARACTERS_MAX",
-        "ARGUMENT_BYTES_MAX",
-        "ATTEMPTS_MAX",
-        "BACKGROUND_SAVE_SECONDS_MAX",
-        "BACKOFF_FRACTION_MAX",
-        "BACKOFF_SECONDS_MAX",
-        "BACKOFF_SLICE_SECONDS_MAX",
-        "BACKUP_IDLE_SECONDS_MAX",
-        "BATCHED_CONFLICTS_MAX",
-        "BATCH_BYTES_MAX",
-        "BATCH_CHARACTERS_MAX",
-        "BATCH_COMMANDS_MAX",
-        "BATCH_MESSAGES_MAX",
-        "BATCH_STEPS_MAX",
-        "BEHIND_SECONDS_MAX",
-        "BUCKET_SIZE_MAX",
-        "BUFFERED_CHANGES_MAX",
-        "BUFFERED_VALUE_LENGTH_MAX",
-        "BYTES_PER_CHARACTER_MAX",
-        "CACHED_LINKS_MAX",
-        "CALLS_PER_COMMIT_MAX",
-        "CHAINS_MAX",
-        "CHEAP_ARGUMENTS_MAX",
-        "CHILDREN_MAX",
-        "CHUNK_ITEMS_MAX",
-        "CLAIM_BYTES_MAX",
-        "COMMAND_COST_MAX",
-        "COMPARED_CHARACTERS_MAX",
-        "COMPILED_BYTES_MAX",
-        "CONFLICTS_MAX",
-        "CONFLICT_BACKOFF_SECONDS_MAX",
-        "CONNECTIONS_MAX",
-        "CONNECT_SECONDS_MAX",
-        "COST_MAX",
-        "CUT_OFF_SECONDS_MAX",
-        "C_SCANNER_KEYS_MAX",
-        "DATAGRAM_BYTES_MAX",
-        "DECIDED_LINKS_MAX",
-        "DEDICATED_STREAMS_MAX",
-        "DEFERRED_MESSAGES_MAX",
-        "DIGESTS_MAX",
-        "DIGEST_CHARACTERS_MAX",
-        "DIGEST_MAX",
-        "DRAIN_SECONDS_MAX",
-        "EMBSTR_BYTES_MAX",
-        "ENTRIES_MAX",
-        "ERROR_CODES_MAX",
-        "ESCAPE_BYTES_MAX",
-        "EVALUATED_MAX",
-        "EXIT_SECONDS_MAX",
-        "EXPIRY_SECONDS_MAX",
-        "FILE_BYTES_MAX",
-        "FINGERPRINTED_CHARACTERS_MAX",
-        "FORWARDS_AT_ONCE_MAX",
-        "FORWARD_CHARACTERS_MAX",
-        "FRAME_BYTES_MAX",
-        "GAP_SECONDS_MAX",
-        "GARBAGE_BYTES_MAX",
-        "GARBAGE_ROOTS_MAX",
-        "GROWTH_FACTOR_MAX",
-        "HANDSHAKE_SECONDS_MAX",
-        "HASH_LISTPACK_ENTRIES_MAX",
-        "HEADER_BYTES_MAX",
-        "HEADER_FIELDS_CHARACTERS_MAX",
-        "HEX_DIGITS_MAX",
-        "HOSTS_MAX",
-        "IDLE_MILLISECONDS_MAX",
-        "IDLE_SECONDS_MAX",
-        "ID_LENGTH_MAX",
-        "ID_MAX",
-        "INCARNATION_ID_LENGTH_MAX",
-        "INLINE_INDEX_KEYS_MAX",
-        "INLINE_WATCHERS_MAX",
-        "INTEGER_MAX",
-        "INTSET_ENTRIES_MAX",
-        "IN_FLIGHT_MAX",
-        "ITEM_BYTES_MAX",
-        "JOBS_MAX",
-        "JOIN_LAG_LINKS_MAX",
-        "KEPT_CHARACTERS_MAX",
-        "KEPT_LINKS_MAX",
-        "KEYS_IN_FLIGHT_MAX",
-        "KEY_FILE_BYTES_MAX",
-        "KEY_PROBE_BYTES_MAX",
-        "LAG_LINKS_MAX",
-        "LARGE_SAVE_SECONDS_MAX",
-        "LATITUDE_MAX",
-        "LEAF_CHARACTERS_MAX",
-        "LEAF_RECORDS_MAX",
-        "LEASE_SECONDS_MAX",
-        "LEGACY_JSON_BYTES_MAX",
-        "LINE_BYTES_MAX",
-        "LINE_CHARACTERS_MAX",
-        "LINKS_MAX",
-        "LINK_BYTES_MAX",
-        "LINK_CHARACTERS_MAX",
-        "LISTPACK_VALUE_BYTES_MAX",
-        "LIST_BYTES_MAX",
-        "LOCK_BYTES_MAX",
-        "LOG_BYTES_MAX",
-        "LONGITUDE_MAX",
-        "MASTER_CONNECT_FRACTION_MAX",
-        "MASTER_CONNECT_SECONDS_MAX",
-        "MESSAGE_BYTES_MAX",
-        "MESSAGE_CHARACTERS_MAX",
-        "MISMATCHES_MAX",
-        "NAME_LENGTH_MAX",
-        "NUMBER_MAX",
-        "OFFERS_MAX",
-        "PACKET_BYTES_MAX",
-        "PARAMETERS_MAX",
-        "PATTERN_COST_MAX",
-        "PAUSE_SECONDS_MAX",
-        "PENDING_BYTES_MAX",
-        "PIPELINED_CHARACTERS_MAX",
-        "PIPELINED_RESULTS_MAX",
-        "PIPELINE_CHARACTERS_MAX",
-        "POLLS_MAX",
-        "POPS_IN_FLIGHT_MAX",
-        "PORT_MAX",
-        "PROBES_MAX",
-        "PROBE_ROUND_SECONDS_MAX",
-        "PROBE_TIMEOUT_SECONDS_MAX",
-        "PROBING_PEERS_MAX",
-        "PROCESS_RUNS_MAX",
-        "QUEUE_HEAD_SECONDS_MAX",
-        "QUEUE_WAIT_FRACTION_MAX",
-        "QUEUE_WAIT_SECONDS_MAX",
-        "QUICK_COST_MAX",
-        "RANK_MAX",
-        "RANK_RUN_MAX",
-        "READ_BATCH_MAX",
-        "REASON_LENGTH_MAX",
-        "RECENT_KEYS_MAX",
-        "RELEASE_DIGITS_MAX",
-        "REMOVALS_PER_LINK_MAX",
-        "REPLACED_IN_CHAIN_MAX",
-        "REPLACED_IN_STAMP_MAX",
-        "REPLIES_MAX",
-        "REQUEST_COST_MAX",
-        "RESENT_CHARACTERS_MAX",
-        "RESERVED_KEY_CHARACTERS_MAX",
-        "REST_SECONDS_MAX",
-        "RETIRED_MAX",
-        "RETRY_SECONDS_MAX",
-        "ROLLBACK_PROBES_MAX",
-        "SAMPLED_ITEMS_MAX",
-        "SCAN_CHARACTERS_MAX",
-        "SCAN_STEPS_MAX",
-        "SCHEDULE_RECORD_CHARACTERS_MAX",
-        "SCOUT_SECONDS_MAX",
-        "SELECT_SOCKETS_MAX",
-        "SEPARATE_CONDITIONS_MAX",
-        "SEPARATOR_CHARACTERS_MAX",
-        "SERVERS_MAX",
-        "SESSIONS_MAX",
-        "SET_LISTPACK_ENTRIES_MAX",
-        "SHORT_VALUE_CHARACTERS_MAX",
-        "SHORT_WAITING_BYTES_MAX",
-        "SHORT_ZERO_RUN_MAX",
-        "SHOWN_ARGUMENTS_MAX",
-        "SHOWN_BYTES_MAX",
-        "SHOWN_CHARACTERS_MAX",
-        "SILENCE_SECONDS_MAX",
-        "SILENT_INTERVALS_MAX",
-        "SINGLE_MESSAGE_CHARACTERS_MAX",
-        "SKIPPED_ARGUMENTS_MAX",
-        "SKIPPED_NUMBERS_MAX",
-        "SLOW_ATTEMPT_FRACTION_MAX",
-        "SLOW_LINKS_MAX",
-        "SPARSE_BYTES_MAX",
-        "SPARSE_RANK_MAX",
-        "STALL_SECONDS_MAX",
-        "STAMP_CHARACTERS_MAX",
-        "STORED_CHARACTERS_MAX",
-        "STRING_BYTES_MAX",
-        "SUBJECTS_MAX",
-        "SUBMITS_IN_FLIGHT_MAX",
-        "SUBSCRIBE_SECONDS_MAX",
-        "SUBSCRIPTIONS_MAX",
-        "SUMMARY_KEYS_MAX",
-        "THREADS_MAX",
-        "TIMEOUT_FACTOR_MAX",
-        "TIMER_DELAY_SECONDS_MAX",
-        "TRACKED_SCRIPTS_MAX",
-        "TRAILING_LINES_MAX",
-        "TRANSACTION_COST_MAX",
-        "TRANSFER_LINKS_MAX",
-        "TRIES_MAX",
-        "TRIMMED_BYTES_MAX",
-        "TRIM_BATCHES_MAX",
-        "TRIM_BATCH_ENTRIES_MAX",
-        "TTL_MICROSECONDS_MAX",
-        "UNANSWERED_PROBES_MAX",
-        "UNDELAYED_FAILURES_MAX",
-        "UNINTERRUPTED_ITEMS_MAX",
-        "UNKNOWN_HOST_CONNECTIONS_MAX",
-        "UNKNOWN_PEERS_MAX",
-        "UNMERGED_WRITES_MAX",
-        "UNMETERED_RECORDS_MAX",
-        "UNSPLIT_CHILDREN_MAX",
-        "UPDATE_OVERHEAD_BYTES_MAX",
-        "WAITING_BYTES_MAX",
-        "WAITS_MAX",
-        "WAIT_SECONDS_MAX",
-        "WATCHED_KEYS_MAX",
-        "WINDOW_CHARACTERS_MAX",
-        "WINDOW_LINKS_MAX",
-        "WRITTEN_KEYS_MAX",
-    }
-)
-"""The limits that the manual leaves out. Each is explained where it is defined."""
+
+def bounds() -> str:
+    """List the limits, with their values from the code."""
+    return "\n" + "".join(
+        f"## {heading}\n" + bullet_list(PLACEHOLDER.sub(_format_bound, line) for line in lines)
+        for heading, lines in BOUNDS.items()
+    )
+
+
+def _format_bound(placeholder: re.Match[str]) -> str:
+    value = constant_value(placeholder["constant"])
+    for unit, size in (("MiB", 2**20), ("MB", 10**6), ("KiB", 2**10), ("KB", 10**3)):
+        if placeholder["bytes"] and value % size == 0:
+            return f"{value // size} {unit}"
+    if value == 2**63 - 1:
+        return "2<sup>63</sup>-1"
+    return format_number(value) + (placeholder["bytes"] or "")
 
 
 def constant_value(name: str) -> float:
     """Return the value of ``module.NAME`` or ``path.js:NAME``, both relative to ``multipaxos``."""
     script, _, declared = name.partition(":")
     if declared:
-        source = read(f"src/multipaxos/{script}")
+        source = (ROOT / "src/multipaxos" / script).read_text(encoding="utf-8")
         return int(source.partition(f"const {declared} = ")[2].partition(";")[0])
     module, _, constant = name.rpartition(".")
     value: float = getattr(importlib.import_module(f"multipaxos.{module}"), constant)
