@@ -4,7 +4,7 @@ The thresholds that decide when and where a request is served, with their reason
 They all serve two guarantees: no accepted request keeps a server busy for so long that the master
 loses its default lease of one second, and none takes more memory than the server has. They are not
 replicated, so servers need not agree on them, and they affect only a request's latency. The limits
-that reject a request are listed in docs/limits.md.
+that reject a request are listed in tools/site/lists/bounds.py.
 
 Cost is estimated CPU time, in about nanoseconds: see :mod:`multipaxos.machines.keyspace.cost`.
 

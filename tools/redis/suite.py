@@ -2,6 +2,19 @@
 Run Redis' own tests of its data types and messages against a follower of three servers.
 
 It needs tclsh, and a checkout of Redis 7.0 or 7.2. It runs a copy of the tests.
+
+Apart from the tests that need a missing feature, these are known to fail:
+
+- sorted sets: four expect scores with 17 digits.
+- lists: two expect a waiting client to pop at the same instant as the push.
+- streams: two set ``stream-node-max-entries``.
+- pubsub: one unsubscribes in a transaction.
+- keyspace: one compares the times of XINFO, which drift, and one uses a key that is too long.
+- sort: two are refused as too costly.
+- bitfield: one expects Redis' wording of an error.
+- bitops: one reads ``rdb_changes_since_last_save``.
+- hyperloglog: one expects a cached count.
+- scripting: one exceeds the time limit.
 """
 
 import argparse

@@ -21,6 +21,9 @@ directory of the server ``app-0`` holds:
 
 On Linux, ``join`` writes nothing elsewhere. A client's directory need not be writable, except for
 ``redis_url``.
+
+On Windows, the directory cannot be deleted until its server has ended, about five seconds after the
+program. So ``--multipaxos-isolate`` leaves a temporary folder behind, without any data.
 """
 
 import json

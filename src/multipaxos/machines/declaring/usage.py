@@ -1,7 +1,7 @@
 """
 Parses usage lines, which give a command's syntax, such as ``HDEL key field [field ...]``.
 
-The parsed lines are used to parse commands, to build the manual's tables, and to generate random
+The parsed lines are used to parse commands, to build the manual's lists, and to generate random
 workloads. The notation is::
 
     GET                     a word in upper case is a keyword, and must be given literally
