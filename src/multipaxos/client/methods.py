@@ -376,8 +376,9 @@ class AsyncMethods(BaseStore):
         True
         """
         command = pack_conditional_transaction(
-            starmap(transaction_condition, watched.items()), commands
-        )  # type: ignore[arg-type]
+            starmap(transaction_condition, watched.items()),
+            commands,  # type: ignore[arg-type]
+        )
         results = await self._execute_typed(command, timeout_seconds, tuple, NoneType)
         return None if results is None else list(results)
 
