@@ -41,7 +41,7 @@ def test_a_write_is_printed_with_its_messages() -> None:
 
     assert {line[0] for line in lines if '= "hello"' in line} == {"A", "B", "C"}
     assert any("Accepted 1." in line for line in lines)  # The master's proposal number is 1.
-    assert not any("is master" in line for line in lines)
+    assert not any("is master" in line or "no longer master" in line for line in lines)
 
 
 def test_a_change_of_master_is_printed() -> None:
