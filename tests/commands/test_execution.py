@@ -32,6 +32,12 @@ def test_a_transaction_compares_a_watched_key_in_its_own_database():
     assert result_in_2 is None
 
 
+def test_a_published_message_belongs_to_no_database():
+    publish = ("PUBLISH", "channel", "message")
+
+    assert bind_to_database(MACHINE, publish, database=1) == publish
+
+
 def test_the_limit_on_the_cost_of_a_short_pipeline_is_higher_since_version_9():
     pipeline = pack_pipeline([("INCR", "key")], reads=False)
 

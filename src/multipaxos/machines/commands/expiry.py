@@ -155,9 +155,8 @@ def _ttl(unit: int, keyspace: Keyspace, key: str, now: TimeToLive | None = None)
         case (_, int(unix_ms)) if now is not None:
             microseconds = unix_ms * MILLISECOND
         case expiry if (remaining := keyspace.time_until(expiry)) is not None:
-            microseconds = remaining
-            if now is not None:
-                microseconds += now.microseconds
+            origin = 0 if now is None else now.microseconds
+            microseconds = origin + remaining
         case _:
             return TTL_NO_EXPIRY if keyspace.exists(key) else TTL_NO_KEY
     # Round to the nearest unit, as Redis does.
