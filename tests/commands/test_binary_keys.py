@@ -48,7 +48,6 @@ UNUSUAL_STRINGS = sorted(
         b"z",
     }
 )
-MACHINE_V3 = Dictionary().of_version(3)
 MACHINE_V4 = Dictionary().of_version(4)
 
 

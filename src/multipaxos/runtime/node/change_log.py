@@ -127,7 +127,6 @@ class ChangeLog:
         """The computed changes, oldest first."""
         self._first_number = 0
         """The sequence number of the oldest change in *_changes*."""
-        self._last_computed_link = instance - 1
         self._characters = 0
         self._wake_callbacks: dict[str | None, dict[object, WakeCallback]] = {}
         """
@@ -244,17 +243,6 @@ class ChangeLog:
         # Copy first: the consumer may cause more changes.
         yield from reversed([*islice(reversed(self._changes), max(0, count))])
 
-    def applied_after(self, link: int) -> list[AppliedCommands] | None:
-        """
-        Return the applied commands of each link after number *link*.
-
-        Return None if any of them is no longer kept. A link is dropped once its changes have been
-        computed, or to save memory.
-        """
-        if link < max(self._last_computed_link, self._complete_after.link):
-            return None
-        return [applied for applied, _, _ in self._pending if applied.link > link]
-
     def set_wake_callback(
         self, owner: object, action: WakeCallback | None, key: str | None = None
     ) -> None:
@@ -332,7 +320,6 @@ class ChangeLog:
         return changes
 
     def _store(self, changes: Changes) -> None:
-        self._last_computed_link = changes.link
         if changes.changes is None:
             self._record_gap(changes.link)
         else:
