@@ -24,14 +24,17 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def describe_environment(versions: Mapping[str, str]) -> str:
-    """Return a sentence on this machine, and on the *versions* of the systems, by name."""
+    """Return a sentence on the systems' *versions*, and on this machine unless it is PAGE's."""
     machine = describe_host(Path(tempfile.gettempdir()))
     systems = ", ".join(f"{name} {version}" for name, version in versions.items())
-    return (
-        f"Measured on {machine.processors} x {machine.processor}, "
+    host = (
+        f"{machine.processors} x {machine.processor}, "
         f"{machine.memory_bytes / 1e9:.0f} GB, {machine.file_system or 'an unknown file system'}, "
-        f"{machine.system}, Python {machine.python}, {systems}."
+        f"{machine.system}, Python {machine.python}"
     )
+    if f"The machine is {host}," in PAGE.read_text(encoding="utf-8"):
+        return f"Measured with {systems}."
+    return f"Measured on {host}, {systems}."
 
 
 def describe_runs(repeat: int, seconds: float) -> str:
