@@ -107,7 +107,7 @@ def read_lines(
                 raise TextFileError(f"it is compressed, and damaged or cut off: {error}") from error
 
 
-def text_reader(file: BinaryIO | bytes) -> io.TextIOWrapper:
+def open_with_bom_detection(file: BinaryIO | bytes) -> io.TextIOWrapper:
     """
     Return the text in *file*, encoded as its byte-order mark says; without one it is UTF-8.
 
@@ -151,7 +151,7 @@ def _decode_lines(file: BinaryIO, length_max: int | None, *, advice: str = "") -
     compression = _match_magic_bytes(file, _UNSUPPORTED_COMPRESSIONS)
     if compression is not None:
         raise TextFileError(f"it is compressed with {compression}: unpack it first")
-    text = text_reader(file)
+    text = open_with_bom_detection(file)
     line_number = 0
     length = 0
     try:

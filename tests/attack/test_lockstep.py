@@ -167,7 +167,7 @@ def test_a_store_must_serve_a_cas(
     setup = Setup(workload="lin-kv", patience_seconds=2.0)
 
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = replay(program, setup, [], checks_progress=True)
+        run = replay(program, setup, [], checks_liveness=True)
 
     assert re.search(expected_text, str(run.violation))
 
@@ -185,7 +185,7 @@ def test_a_reply_that_takes_most_of_a_second_is_progress(tmp_path: Path) -> None
     setup = Setup(workload="lin-kv", nodes=1, patience_seconds=2.0)
 
     with Program(write_server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = replay(program, setup, [], checks_progress=True)
+        run = replay(program, setup, [], checks_liveness=True)
 
     assert "asked every node that is up for a read" in str(run.violation)
 
@@ -209,7 +209,7 @@ def test_the_steps_of_a_run_replay_it_exactly(tmp_path: Path) -> None:
         for setup in generate_setups(Setup(workload="consensus"), 20):
             run = run_from_seed(program, setup)
             replayed = replay(
-                program, setup, run.steps[: run.fault_free_from], checks_progress=True
+                program, setup, run.steps[: run.fault_free_from], checks_liveness=True
             )
 
             assert replayed.steps == run.steps
@@ -277,7 +277,7 @@ def test_a_crash_loses_memory_and_keeps_what_was_saved_before_it() -> None:
     setup = Setup(workload="log", nodes=1)
 
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = replay(program, setup, steps, checks_progress=False, collects_logs=True)
+        run = replay(program, setup, steps, checks_liveness=False, collects_logs=True)
 
     assert [event.text for event in run.events if event.text] == ["2 {}", "2 {'first': 1}"]
 
@@ -293,7 +293,7 @@ def test_a_timer_never_fires_early_and_a_cancelled_one_not_at_all(tmp_path: Path
     setup = Setup(workload="log", nodes=1)
 
     with Program(write_server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = replay(program, setup, steps, checks_progress=False, collects_logs=True)
+        run = replay(program, setup, steps, checks_liveness=False, collects_logs=True)
 
     assert [event.text for event in run.events if event.text] == ["kept True"]
 
@@ -317,7 +317,7 @@ def test_a_reply_that_a_retry_follows_is_drawn_as_lost(tmp_path: Path) -> None:
 
     with Program(write_server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
         run = replay(
-            program, Setup(workload="lin-kv", faults=("retries",)), steps, checks_progress=False
+            program, Setup(workload="lin-kv", faults=("retries",)), steps, checks_liveness=False
         )
 
     # The scene is the run's message sequence diagram, and an arrow's `words` are its label.

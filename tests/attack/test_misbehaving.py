@@ -64,7 +64,7 @@ def test_a_bad_message_is_explained(
     """Milestones offer no services such as lin-kv, or a student could delegate the work."""
     monkeypatch.setattr(scheduler, "IN_FLIGHT_MAX", 50)
     monkeypatch.setattr(scheduler, "STEPS_MAX", 100)
-    monkeypatch.setattr("multipaxos.instruments.attack.run.FAULTY_STEPS_MAX", 50)
+    monkeypatch.setattr("multipaxos.instruments.attack.run.FAULT_PHASE_STEPS_MAX", 50)
     command = write_server(tmp_path, f"    def on_propose(self, client, body): {statement}")
 
     violation = run_attack(command, 1).last_run.violation
@@ -124,7 +124,7 @@ def test_an_unterminated_line_is_reported(
         with ThreadPoolExecutor() as pool:
             read_future = pool.submit(node.read)
             while not read_future.done():
-                node.enforce_limits(1.0, is_overdue=False)
+                node.enforce_limits(1.0, is_past_deadline=False)
 
     assert expected_text in str(read_future.exception())
 
@@ -162,7 +162,7 @@ def test_an_event_that_never_ends_may_be_an_endless_loop() -> None:
         node = program.start()
         node.inputs.append({"type": "propose"})
         node.write({}, awaited="finish the event")
-        node.enforce_limits(0.0, is_overdue=False)
+        node.enforce_limits(0.0, is_past_deadline=False)
 
         with pytest.raises(Violation, match="Is it in an endless loop"):
             node.read()

@@ -203,7 +203,9 @@ def test_the_port_refuses_invalid_local_commands() -> None:
 def test_a_stale_read_of_all_keys_in_a_transaction_is_incremental() -> None:
     cluster = Cluster(uids="A")
     client = cluster.connect()
-    vars(cluster.server).update(stale_read_steps=cluster.server.requests.costly_reads.read_in_steps)
+    vars(cluster.server).update(
+        incremental_stale_read=cluster.server.requests.costly_reads.read_in_steps
+    )
     client.ask("SET", "k", "v")
 
     *_, ((_, keys),) = client.ask_all(["MULTI"], ["MULTIPAXOS", "STALE", "KEYS", "*"], ["EXEC"])

@@ -8,7 +8,7 @@ import click
 from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, client_options
 from multipaxos.cli.framework.entry_point import EXIT_FAILED, BadInputError, error_as_json
 from multipaxos.cli.repl.interpreter import Interpreter
-from multipaxos.text_file import standard_input, text_reader
+from multipaxos.text_file import open_with_bom_detection, standard_input
 
 
 @click.command(cls=ClientCommand)
@@ -47,7 +47,7 @@ def _input_lines() -> Iterable[str]:
     if sys.stdin is None:
         raise BadInputError("Standard input is closed: there are no commands to read.")
     # Invalid UTF-8 is refused later, with the number of its line.
-    return text_reader(standard_input())
+    return open_with_bom_detection(standard_input())
 
 
 def _run(interpreter: Interpreter, lines: Iterable[str]) -> int:

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import TypeAlias
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.private_file import read_private
-from multipaxos.text_file import text_reader
+from multipaxos.configuration.private_file import read_secret_file
+from multipaxos.text_file import open_with_bom_detection
 
 KEY_BYTES = 32
 FINGERPRINT_BYTES = 4
@@ -100,9 +100,9 @@ def read_retired(path: Path, setting: str = "cluster_key_file") -> tuple[bytes, 
 
 
 def _read_key_file(path: Path, setting: str) -> str:
-    content = read_private(path, setting, bytes_max=KEY_FILE_BYTES_MAX)
+    content = read_secret_file(path, setting, bytes_max=KEY_FILE_BYTES_MAX)
     try:
-        return text_reader(content).read()
+        return open_with_bom_detection(content).read()
     except UnicodeDecodeError as error:
         raise ConfigError(f"{setting}: {path} is damaged or cut off") from error
 

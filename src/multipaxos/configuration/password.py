@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.private_file import read_private
-from multipaxos.text_file import text_reader
+from multipaxos.configuration.private_file import read_secret_file
+from multipaxos.text_file import open_with_bom_detection
 
 PASSWORD_BYTES_MAX = 512
 FILE_BYTES_MAX = 4096
@@ -36,9 +36,9 @@ def read_password(path: Path, key: str) -> str:
     Blank lines, and spaces and tabs around the password, are ignored, but see
     :func:`whitespace_variants`. Error messages never include the file's contents.
     """
-    content = read_private(path, key, bytes_max=FILE_BYTES_MAX + 1)
+    content = read_secret_file(path, key, bytes_max=FILE_BYTES_MAX + 1)
     try:
-        text = text_reader(content)
+        text = open_with_bom_detection(content)
         text.reconfigure(newline="")
         line = text.read().removesuffix("\n").removesuffix("\r")
         password = line.strip(WHITESPACE)

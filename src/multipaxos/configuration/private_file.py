@@ -9,7 +9,7 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.advice import shell_quote
 
 
-def read_private(path: Path, key: str, *, bytes_max: int) -> bytes:
+def read_secret_file(path: Path, key: str, *, bytes_max: int) -> bytes:
     """Return the first *bytes_max* bytes of a private file. A ConfigError names setting *key*."""
     try:
         content, mode = read_with_mode(path, bytes_max=bytes_max)

@@ -22,10 +22,10 @@ from typing import Any, TypeAlias
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.password_hash import is_hash
-from multipaxos.configuration.private_file import read_private
+from multipaxos.configuration.private_file import read_secret_file
 from multipaxos.configuration.toml_values import read_table
 from multipaxos.machines.keyspace.databases import DATABASES
-from multipaxos.text_file import text_reader
+from multipaxos.text_file import open_with_bom_detection
 
 DEFAULT_USER = "default"
 """The user of a client that names none."""
@@ -123,11 +123,11 @@ def read_users(path: Path, key: str = "users_file") -> Users:
 
 def read_text_and_users(path: Path, key: str) -> tuple[str, Users]:
     """Return the text of the file *path*, and its users; errors never show a password."""
-    content = read_private(path, key, bytes_max=FILE_BYTES_MAX + 1)
+    content = read_secret_file(path, key, bytes_max=FILE_BYTES_MAX + 1)
     if len(content) > FILE_BYTES_MAX:
         raise ConfigError(f"{key}: {path} has more than {FILE_BYTES_MAX} bytes")
     try:
-        text = text_reader(content).read()
+        text = open_with_bom_detection(content).read()
         text.encode()  # Raises UnicodeError if the file had undecodable bytes.
         return text, parse_users(text)
     except UnicodeError:

@@ -111,7 +111,7 @@ The names of the commands that send clients a notification besides reporting cha
 For example, UNLOCK notifies the lock's next holder.
 """
 POP_LIKE_COMMANDS = frozenset(
-    name for name, declared in COMMANDS.items() if declared.returns_old_value
+    name for name, declared in COMMANDS.items() if declared.keeps_long_result_for_retry
 )
 """The names of the commands that return a value that they remove or replace, such as LPOP."""
 RANDOM_COMMANDS = frozenset(

@@ -180,7 +180,9 @@ async def _running_valkey(
         assert process.stdin is not None
         check = partial(check_file, launch)
         valkey = Valkey(
-            Path(directory, SOCKET_NAME), info_command=settings.info_command, check_rdb=check
+            Path(directory, SOCKET_NAME),
+            info_command_name=settings.info_command_name,
+            check_rdb=check,
         )
         forwarder = asyncio.create_task(_forward_output(process, settings, on_output))
         try:

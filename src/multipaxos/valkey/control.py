@@ -92,7 +92,11 @@ class Valkey:
     """A running Valkey. It is first a replica of the keeper, and may then become its primary."""
 
     def __init__(
-        self, socket: Path, *, info_command: str, check_rdb: Callable[[RdbFile], Awaitable[None]]
+        self,
+        socket: Path,
+        *,
+        info_command_name: str,
+        check_rdb: Callable[[RdbFile], Awaitable[None]],
     ) -> None:
         """*check_rdb* raises ValkeyError unless another Valkey like this one can load a file."""
         self.socket = socket
@@ -103,7 +107,7 @@ class Valkey:
         """Filled by :meth:`load_script_permission`. Clear it often: clients may change ACLs."""
         self._permission_cache: dict[tuple[bytes, bytes], tuple[list[str], bool | None]] = {}
         """For each user and command, the ACL rules at the last check, and its result."""
-        self._info_command = info_command  # The user's configuration may rename INFO.
+        self._info_command = info_command_name  # The user's configuration may rename INFO.
         self._not_replayed = {"info"}
         self.password = secrets.token_hex(16)
         self._control: ControlConnection | None = None

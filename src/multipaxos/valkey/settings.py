@@ -120,7 +120,7 @@ class ValkeySettings:
     """The user's settings that are overridden, each with the reason."""
     directory: Path = field(default_factory=Path.cwd)
     """What the file's relative paths refer to: as in Valkey, its ``dir`` or the current one."""
-    info_command: str = "INFO"
+    info_command_name: str = "INFO"
     """The name under which the keeper can call INFO."""
 
     def last_directive(self, name: str) -> Directive | None:
@@ -242,6 +242,6 @@ def _adapt_directive(settings: ValkeySettings, directive: Directive) -> Directiv
             settings.ignored[f"rename-command {old}"] = "that command is refused under any name"
             return directive._replace(arguments=(old, ""))
         case "rename-command", old, new if old.lower() == "info":
-            settings.info_command = new or secrets.token_hex(16)
-            return directive._replace(arguments=(old, settings.info_command))
+            settings.info_command_name = new or secrets.token_hex(16)
+            return directive._replace(arguments=(old, settings.info_command_name))
     return directive

@@ -49,7 +49,7 @@ from multipaxos.configuration.config import Config, load_config, read_config
 from multipaxos.configuration.pem import read_certificate_and_key, read_certificates
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.configuration.users import read_users
-from multipaxos.text_file import text_reader
+from multipaxos.text_file import open_with_bom_detection
 
 CONFIG_LENGTH_MAX = 2**20
 CHAIN_FILE = chain_record.chain_file_path(Path(file_contents.CONFIG)).name
@@ -440,7 +440,7 @@ class Deployment:
         return {name: self._read(name) for name in names}
 
     def _proxies_text(self) -> str:
-        return text_reader(self._read(PROXIES)).read() if self._has(PROXIES) else ""
+        return open_with_bom_detection(self._read(PROXIES)).read() if self._has(PROXIES) else ""
 
     def _wheels_in(self, *folders: str) -> Iterator[Path]:
         for name in folders:

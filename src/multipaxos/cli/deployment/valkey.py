@@ -19,7 +19,7 @@ from multipaxos.cli.framework.toml_edits import with_user
 from multipaxos.configuration import users
 from multipaxos.configuration.address import Address, parse_address
 from multipaxos.configuration.password_hash import hash_password, make_password
-from multipaxos.text_file import text_reader
+from multipaxos.text_file import open_with_bom_detection
 from multipaxos.trace import printable
 from multipaxos.valkey.config_file import (
     ORIGIN_COMMENT,
@@ -38,7 +38,7 @@ ETC = "/etc/multipaxos-valkey"
 
 def initial_files(users_file: str, read: Callable[[str], bytes]) -> file_contents.Files:
     """Return the operator's files for a first Valkey: its settings, and its user in the cluster."""
-    text = text_reader(read(users_file)).read() if users_file else ""
+    text = open_with_bom_detection(read(users_file)).read() if users_file else ""
     existing_users = users.parse_users(text) if users_file else {}
     if not users_file or USER in existing_users:
         raise BadInputError(

@@ -175,7 +175,7 @@ class CommandConfig:
         typed_replies = {
             name: declaration
             for name, declaration in declarations.items()
-            if declaration.shape_by_option or declaration.reply_shape != PLAIN
+            if declaration.reply_shape_by_option or declaration.reply_shape != PLAIN
         }
         object.__setattr__(self, "typed_reply_commands", typed_replies)
 

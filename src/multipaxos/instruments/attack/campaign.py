@@ -140,9 +140,9 @@ def _counterexample(program: Program, run: AttackRun) -> AttackRun:
 def _check_determinism(program: Program, run: AttackRun) -> AttackRun:
     """Replay *run* in new processes, with logs. Return the rerun, which fails if it differs."""
     program.end_idle()  # Idle processes would otherwise be reused.
-    checks_progress = run.violation is None or is_liveness_failure(run)
-    steps = run.steps[: run.fault_free_from] if checks_progress else run.steps
-    rerun = replay(program, run.setup, steps, checks_progress=checks_progress, collects_logs=True)
+    checks_liveness = run.violation is None or is_liveness_failure(run)
+    steps = run.steps[: run.fault_free_from] if checks_liveness else run.steps
+    rerun = replay(program, run.setup, steps, checks_liveness=checks_liveness, collects_logs=True)
     difference = _first_difference(run.events, rerun.events)
     if difference is None and run.violation is not None and rerun.violation is None:
         difference = f"this did not happen again: {run.violation.explanation}"
@@ -230,5 +230,5 @@ def replay_saved_failure(program: Program, saved: SavedFailure) -> AttackRun:
         return AttackRun(
             setup=saved.setup, is_lockstep=False, events=[*saved.events], violation=violation
         )
-    run = replay(program, saved.setup, saved.steps, checks_progress=True, collects_logs=True)
+    run = replay(program, saved.setup, saved.steps, checks_liveness=True, collects_logs=True)
     return _find_protocol_error(program, run) or run

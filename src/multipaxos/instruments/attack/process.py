@@ -176,7 +176,7 @@ class NodeProcess:
         log = self._log_between(0, self.log_bytes)[-LOG_TAIL_LINES:]
         return Violation(rule, f"{self.name} {description}.", log=log)
 
-    def enforce_limits(self, timeout_seconds: float, *, is_overdue: bool) -> None:
+    def enforce_limits(self, timeout_seconds: float, *, is_past_deadline: bool) -> None:
         """Kill the process if it is too slow or logs too much. The watchdog calls this per tick."""
         # Counting ticks excludes any time during which the whole machine was suspended.
         self._waited_seconds += TICK_SECONDS
@@ -186,7 +186,7 @@ class NodeProcess:
             return
         if self.log_bytes > LOG_BYTES_MAX:
             self._kill_reason = STUCK, f"floods its standard error: over {LOG_BYTES_MAX // MIB} MiB"
-        elif awaited is not None and is_overdue:
+        elif awaited is not None and is_past_deadline:
             self._kill_reason = TIME_LIMIT, "had not finished its runs when the time was up"
         elif awaited is not None and self._waited_seconds > timeout_seconds:
             description = f"did not {awaited} within {timeout_seconds:g} s."
@@ -372,7 +372,7 @@ class Program:
 
     def _watch(self) -> None:
         while not self._closing.wait(TICK_SECONDS):
-            is_overdue = time.monotonic() > self._deadline
+            is_past_deadline = time.monotonic() > self._deadline
             for process in self._running.copy():
                 with suppress(FileNotFoundError):  # It has just been ended.
-                    process.enforce_limits(self.timeout_seconds, is_overdue=is_overdue)
+                    process.enforce_limits(self.timeout_seconds, is_past_deadline=is_past_deadline)

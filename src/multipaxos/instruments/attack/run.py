@@ -34,7 +34,7 @@ WORKLOADS: dict[str, Callable[[Setup], Workload]] = {
     "lin-kv": KeyValueWorkload,
     "leader": LeaderWorkload,
 }
-FAULTY_STEPS_MAX = 3000
+FAULT_PHASE_STEPS_MAX = 3000
 FAULT_DURATION_FACTOR = 1.5
 """The faults last this much longer than the requests, so that they hit the last one too."""
 
@@ -79,16 +79,16 @@ def replay(
     setup: Setup,
     steps: Iterable[ScheduleStep],
     *,
-    checks_progress: bool,
+    checks_liveness: bool,
     collects_logs: bool = False,
 ) -> AttackRun:
-    """Execute *steps*, skipping impossible ones. *checks_progress* adds the fault-free phase."""
+    """Execute *steps*, skipping impossible ones. *checks_liveness* adds the fault-free phase."""
     context = _checked_run(program, setup, lockstep=True, collects_logs=collects_logs)
     with context as (run, cluster, workload):
         cluster.start()
         for step in steps:
             cluster.take_step(_with_request(step, workload))
-        if checks_progress:
+        if checks_liveness:
             _run_fault_free_phase(run, cluster, workload)
     return run
 
@@ -158,7 +158,7 @@ def _inject_faults(cluster: Cluster, workload: Workload) -> None:
         scheduler.time.call_at(at, nemesis.send_client_request)
 
     def is_long_enough() -> bool:
-        return cluster.is_lockstep and len(cluster.steps) >= FAULTY_STEPS_MAX
+        return cluster.is_lockstep and len(cluster.steps) >= FAULT_PHASE_STEPS_MAX
 
     cluster.start()
     fault_seconds = seconds * FAULT_DURATION_FACTOR if cluster.is_lockstep else seconds

@@ -55,7 +55,7 @@ def shrink(program: Program, run: AttackRun) -> AttackRun:
         short_timeout_setup = replace(run.setup, patience_seconds=SHORT_TIMEOUT_SECONDS)
         short = _Shrinker(program, dataclasses.replace(run, setup=short_timeout_setup)).shortest()
         setup = replace(short.setup, patience_seconds=run.setup.patience_seconds)
-        confirmed = replay(program, setup, steps_to_reproduce(short), checks_progress=True)
+        confirmed = replay(program, setup, steps_to_reproduce(short), checks_liveness=True)
         if confirmed.violation is not None and confirmed.violation.rule == PROGRESS:
             return confirmed
     return _Shrinker(program, run).shortest()
@@ -72,7 +72,7 @@ class _Shrinker:
         """The work done so far, in steps."""
         self._program = program
         self._rule = run.violation.rule
-        self._checks_progress = is_liveness_failure(run)
+        self._checks_liveness = is_liveness_failure(run)
 
     @property
     def steps(self) -> tuple[ScheduleStep, ...]:
@@ -104,7 +104,7 @@ class _Shrinker:
             return False
         starts = self._program.starts
         run = replay(
-            self._program, setup or self.run.setup, steps, checks_progress=self._checks_progress
+            self._program, setup or self.run.setup, steps, checks_liveness=self._checks_liveness
         )
         self.cost += len(run.steps) + PROCESS_START_COST * (self._program.starts - starts)
         breaks_same_rule = run.violation is not None and run.violation.rule == self._rule

@@ -33,7 +33,7 @@ from multipaxos.instruments.course.submissions import (
     strip_copy_suffix,
 )
 from multipaxos.instruments.course.uploads import FileAttribution, latest_upload
-from multipaxos.text_file import text_reader
+from multipaxos.text_file import open_with_bom_detection
 
 LAYOUT_PATTERNS = {
     # Ada Lovelace_1234_assignsubmission_file, then /server.py, _/server.py or _server.py
@@ -435,7 +435,7 @@ def _blackboard_users(attributions: list[FileAttribution]) -> dict[str, str]:
     for attribution in attributions:
         if str(attribution.path) == BLACKBOARD_RECEIPT:
             with suppress(*ZIP_ERRORS):  # Its first line is "Name: Ada Lovelace (ada_l)".
-                line = text_reader(attribution.file.read(1000)).readline()
+                line = open_with_bom_detection(attribution.file.read(1000)).readline()
                 user = line.strip().rpartition("(")[2].removesuffix(")")
                 if user and attribution.student.endswith(f"_{user}"):
                     users[attribution.student] = user
@@ -446,7 +446,7 @@ def _gradescope_submitters(index: SubmittedFile) -> dict[str, str]:
     """Return each folder's submitters from Gradescope's *index*, whose keys are Ruby symbols."""
     entries: dict[str, Any] = {}
     with suppress(*ZIP_ERRORS):
-        text = text_reader(index.read(INDEX_BYTES_MAX)).read()
+        text = open_with_bom_detection(index.read(INDEX_BYTES_MAX)).read()
         entries = _parse_yaml_mapping(text)
         if not entries:
             # The document is invalid as a whole, so parse each entry's submitters separately.

@@ -53,7 +53,7 @@ class ExampleRun:
         """Return a new run with *actions*. It has a fault-free phase only if this run had one."""
         run = ExampleRun(self.cluster.example, self.seed, self.cluster.checker.trusted_seconds)
         return run._run_catching_errors(
-            run._run_actions, actions, checks_progress=self._is_fault_free
+            run._run_actions, actions, checks_liveness=self._is_fault_free
         )
 
     def complexity(self) -> tuple[int, ...]:
@@ -98,7 +98,7 @@ class ExampleRun:
         require("progress", is_renewed, "with no faults, a master renews its lease too late")
 
     def _run_actions(
-        self, actions: Iterable[NemesisAction], *, checks_progress: bool = True
+        self, actions: Iterable[NemesisAction], *, checks_liveness: bool = True
     ) -> None:
         rng = random.Random(self.seed)
         for host in self.cluster.hosts.values():
@@ -108,7 +108,7 @@ class ExampleRun:
         for action in actions:
             self.actions.append(action)
             self._perform_action(*action)
-        if checks_progress:
+        if checks_liveness:
             minority = rng.sample(self.uids, len(self.uids) // 2)
             crash_count = rng.randint(0, 3)
             self._run_fault_free_phase(minority[:crash_count])

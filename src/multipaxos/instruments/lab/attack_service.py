@@ -91,7 +91,7 @@ class AttackService(LabService):
 
     def _replay(self, run: AttackRun, steps: Sequence[ScheduleStep]) -> AttackRun:
         try:
-            return replay(self._program, run.setup, steps, checks_progress=True, collects_logs=True)
+            return replay(self._program, run.setup, steps, checks_liveness=True, collects_logs=True)
         except CannotStartError as error:
             raise BadRequestError(str(error)) from error
 

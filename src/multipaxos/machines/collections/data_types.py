@@ -163,7 +163,7 @@ class RecordReader:
         # A large element counts towards the total cost, but not towards the limit per command.
         add_cost = keyspace.add_cost if is_large else keyspace.add_command_cost
         add_cost(BINARY_ELEMENT_COST + BINARY_BYTE_COST * len(encoded))
-        keyspace.track_memory(NON_ASCII_OVERHEAD_BYTES * len(encoded))
+        keyspace.charge_memory(NON_ASCII_OVERHEAD_BYTES * len(encoded))
         if _ESCAPE in encoded:
             for character, escaped in _ESCAPES:
                 encoded = encoded.replace(escaped, character)
@@ -201,7 +201,7 @@ class Collection(RecordReader, ABC, Generic[T]):
         """Return the items at the positions ``begin:end``. As in a slice, *end* may be too high."""
         return self._parse_records(self._read_records(begin, min(end, len(self))))
 
-    def transient_range(self, begin: int, end: int) -> list[T]:
+    def range_without_memory_charge(self, begin: int, end: int) -> list[T]:
         """Like :meth:`range`, but count no memory: the caller drops the items before reading on."""
         memory_bytes = self._keyspace.memory_bytes
         items = self.range(begin, end)
@@ -236,12 +236,14 @@ class List(Collection[str]):
     def __iter__(self) -> Iterator[str]:
         """Yield the elements from the first on, reading a few at a time."""
         for begin in range(0, len(self), LEAF_RECORDS_MAX):
-            yield from self.transient_range(begin, begin + LEAF_RECORDS_MAX)
+            yield from self.range_without_memory_charge(begin, begin + LEAF_RECORDS_MAX)
 
     def __reversed__(self) -> Iterator[str]:
         """Yield the elements in reverse order."""
         for end in range(len(self), 0, -LEAF_RECORDS_MAX):
-            yield from reversed(self.transient_range(max(0, end - LEAF_RECORDS_MAX), end))
+            yield from reversed(
+                self.range_without_memory_charge(max(0, end - LEAF_RECORDS_MAX), end)
+            )
 
     def splice(self, begin: int, end: int, elements: Iterable[str] = ()) -> None:
         """

@@ -167,7 +167,7 @@ class Stream(Collection[StreamEntry]):
     def _parse_record(self, record: str) -> StreamEntry:
         string_count = record.count(TAB)
         self._keyspace.add_command_cost(ELEMENT_COST * string_count + len(record))
-        self._keyspace.track_memory(OBJECT_BYTES * string_count + len(record))
+        self._keyspace.charge_memory(OBJECT_BYTES * string_count + len(record))
         return _record_id(record), tuple(map(self._decode, record.split(TAB)[1:]))
 
     # -- changing ----------------------------------------------------------------------------------

@@ -196,7 +196,7 @@ class Tree:
             # Reads have no cost limit, so a bug in the search must not make this loop endless.
             assert taken > 0, f"the leaf has no record at position {begin}"
             record_bytes = ITEM_BYTES[self.header.type_name] + 2 * len(text) // count
-            self._keyspace.track_memory(taken * record_bytes)
+            self._keyspace.charge_memory(taken * record_bytes)
             # Each wanted record becomes a chunk. The records around them may stay joined.
             chunks, index = split_around(text, count, index, index + taken)
             records += chunks[index : index + taken]
@@ -225,7 +225,7 @@ class Tree:
                 records = ()
             chunks, index = split_around(text, count, index, index + removed)
             if removed_records is not None:
-                self._keyspace.track_memory(removed * (ITEM_BYTES[LIST] + 2 * len(text) // count))
+                self._keyspace.charge_memory(removed * (ITEM_BYTES[LIST] + 2 * len(text) // count))
                 removed_records += chunks[index : index + removed]
             chunks[index : index + removed] = added
             change = [f"{begin} {removed}", *added]
@@ -297,7 +297,7 @@ class Tree:
         if len(records) <= UNMETERED_RECORDS_MAX:
             sort_keys = sorted(records)
         else:
-            self._keyspace.track_memory(OBJECT_BYTES * len(records) + sum(map(len, records)))
+            self._keyspace.charge_memory(OBJECT_BYTES * len(records) + sum(map(len, records)))
             sort_keys = sorted_in_chunks(records)
         begin = 0
         old_records: dict[str, str] = {}

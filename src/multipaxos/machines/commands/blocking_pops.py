@@ -42,7 +42,7 @@ def _parse_timeout(argument: str) -> float:
 _writes = partial(
     COMMANDS.writes,
     converters={"timeout": _parse_timeout, "count": parse_positive_count},
-    returns_old_value=True,
+    keeps_long_result_for_retry=True,
 )
 
 

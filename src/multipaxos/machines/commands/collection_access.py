@@ -84,7 +84,9 @@ def iter_items(collection: Collection[T], positions: range | None = None) -> Ite
     if positions is None:
         positions = range(len(collection))
     for begin in positions[::READ_BATCH_SIZE]:
-        yield from collection.transient_range(begin, min(positions.stop, begin + READ_BATCH_SIZE))
+        yield from collection.range_without_memory_charge(
+            begin, min(positions.stop, begin + READ_BATCH_SIZE)
+        )
 
 
 def collect_items(keyspace: Keyspace, items: Iterable[Item]) -> list[Item]:
@@ -92,7 +94,7 @@ def collect_items(keyspace: Keyspace, items: Iterable[Item]) -> list[Item]:
     collected = []
     for item in items:
         member = item if isinstance(item, str) else item[0]
-        keyspace.track_memory(COLLECTED_ITEM_BYTES + len(member))
+        keyspace.charge_memory(COLLECTED_ITEM_BYTES + len(member))
         collected.append(item)
     return collected
 
@@ -110,7 +112,7 @@ def random_sample(
     if count >= length or not length:
         return collection.range(0, length)
     keyspace.add_command_cost((RANDOM_PICK_COST + ELEMENT_COST) * abs(count))
-    keyspace.track_memory(OBJECT_BYTES * abs(count))
+    keyspace.charge_memory(OBJECT_BYTES * abs(count))
     sample: list[T] = []
     swapped: dict[int, int] = {}
     for step in range(abs(count)):

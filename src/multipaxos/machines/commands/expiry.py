@@ -104,7 +104,7 @@ def _expire(
     return 1
 
 
-@writes(f"GETEX key [{EXPIRY_OPTIONS} | PERSIST]", is_cheap=True, returns_old_value=True)
+@writes(f"GETEX key [{EXPIRY_OPTIONS} | PERSIST]", is_cheap=True, keeps_long_result_for_retry=True)
 def _get_and_expire(keyspace: Keyspace, key: str, ttl: TimeToLive | str | None = None) -> Result:
     value = keyspace.get(key)
     if value is not None and ttl is not None:

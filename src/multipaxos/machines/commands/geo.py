@@ -204,7 +204,7 @@ def _search(name: str, keyspace: Keyspace, key: str, *clauses: Clause) -> Result
     if options.keys().isdisjoint(_WITH_OPTIONS):
         return tuple([match.member for match in matches])
     keyspace.add_cost(POSITION_COST * len(matches))
-    keyspace.track_memory(3 * OBJECT_BYTES * len(matches))
+    keyspace.charge_memory(3 * OBJECT_BYTES * len(matches))
     return tuple([_format_match(match, options, unit) for match in matches])
 
 
@@ -286,7 +286,7 @@ _SHAPES = {
         "WITHCOORD",
     )
 }
-_SEARCH_DECLARATION = {"parser_class": ClauseParser, "shape_by_option": _SHAPES}
+_SEARCH_DECLARATION = {"parser_class": ClauseParser, "reply_shape_by_option": _SHAPES}
 _AREA = (
     "<FROMMEMBER member | FROMLONLAT longitude latitude> "
     "<BYRADIUS radius unit | BYBOX width height unit>"

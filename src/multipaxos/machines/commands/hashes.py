@@ -145,7 +145,7 @@ def _values(keyspace: Keyspace, key: str) -> Result:
 @reads(
     "HRANDFIELD key [count] [WITHVALUES] [DRAW draw]",
     converters={"count": parse_signed_count},
-    shape_by_option={"WITHVALUES": PAIRS},
+    reply_shape_by_option={"WITHVALUES": PAIRS},
 )
 def _random_fields(keyspace: Keyspace, *arguments: Any) -> Result:
     return random_pairs_reply(Hash, str, keyspace, *arguments)

@@ -23,7 +23,7 @@ POSITION_BYTES = 40
 """The memory of a position that a search has found."""
 
 # ``reads`` and ``writes`` register a command by its syntax. ``is_cheap`` skips the estimate of its
-# running time. ``returns_old_value`` lets the servers remember a longer result for retries.
+# running time.
 # ``run_batch`` executes several such commands on one key at once.
 COMMANDS = DeclarationTable()
 reads = COMMANDS.reads
@@ -91,8 +91,8 @@ for _side in ("LEFT", "RIGHT"):
     writes(
         _pop_usage,
         converters={"count": parse_nonnegative_count},
-        shape_by_option={"count": ARRAY},
-        returns_old_value=True,
+        reply_shape_by_option={"count": ARRAY},
+        keeps_long_result_for_retry=True,
     )(partial(_pop, _side))
 
 
@@ -100,7 +100,7 @@ for _side in ("LEFT", "RIGHT"):
     "LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]",
     converters={"count": parse_positive_count},
     reply_shape=ARRAY,
-    returns_old_value=True,
+    keeps_long_result_for_retry=True,
 )
 def pop_first_nonempty(
     keyspace: Keyspace, key_names: tuple[str, ...], side: str, count: int | None
@@ -115,7 +115,7 @@ def pop_first_nonempty(
 @writes(
     "LMOVE sourcekey destinationkey LEFT|RIGHT LEFT|RIGHT",
     "RPOPLPUSH sourcekey destinationkey",
-    returns_old_value=True,
+    keeps_long_result_for_retry=True,
 )
 def move(
     keyspace: Keyspace,
@@ -205,7 +205,7 @@ def _find_positions(
     candidates = reversed(items) if backwards else items
     for position, item in zip(positions, candidates, strict=False):
         if item == element:
-            keyspace.track_memory(POSITION_BYTES)
+            keyspace.charge_memory(POSITION_BYTES)
             yield position
 
 
@@ -231,7 +231,9 @@ def _remove(keyspace: Keyspace, key: str, count: int, element: str) -> Result:
         nearby = [*group]
         first = nearby[-1]
         last = nearby[0]
-        others = [item for item in items.transient_range(first, last + 1) if item != element]
+        others = [
+            item for item in items.range_without_memory_charge(first, last + 1) if item != element
+        ]
         items.splice(first, last + 1, others)
     return len(positions)
 

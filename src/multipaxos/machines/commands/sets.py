@@ -100,8 +100,8 @@ def _random_members(
 @writes(
     "SPOP key [count] [DRAW draw]",
     converters={"count": parse_nonnegative_count},
-    shape_by_option={"count": SET},
-    returns_old_value=True,
+    reply_shape_by_option={"count": SET},
+    keeps_long_result_for_retry=True,
 )
 def _pop(keyspace: Keyspace, key: str, count: int | None = None, seed: int | None = None) -> Result:
     collection = Set(keyspace, key)

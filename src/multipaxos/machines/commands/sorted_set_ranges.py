@@ -132,8 +132,10 @@ _LIMIT = "[LIMIT offset count]"
 _RANGE = f"start stop [BYSCORE | BYLEX] [REV] {_LIMIT}"
 
 
-# `shape_by_option` gives the reply's RESP3 types if WITHSCORES is present.
-@reads(f"ZRANGE key {_RANGE} [WITHSCORES]", converters=_CONVERTERS, shape_by_option=WITH_SCORES)
+# `reply_shape_by_option` gives the reply's RESP3 types if WITHSCORES is present.
+@reads(
+    f"ZRANGE key {_RANGE} [WITHSCORES]", converters=_CONVERTERS, reply_shape_by_option=WITH_SCORES
+)
 def _range(
     keyspace: Keyspace,
     key: str,
@@ -167,7 +169,7 @@ for _usage, _by, _backwards in (
     ("ZREVRANGEBYLEX key max min", "BYLEX", "REV"),
 ):
     _declare = reads(
-        f"{_usage} {_LIMIT} [WITHSCORES]", converters=_CONVERTERS, shape_by_option=WITH_SCORES
+        f"{_usage} {_LIMIT} [WITHSCORES]", converters=_CONVERTERS, reply_shape_by_option=WITH_SCORES
     )
     _declare(partial(_range_by, _by, _backwards))
 

@@ -49,7 +49,6 @@ WITH_SCORES = {"WITHSCORES": SCORED_PAIRS}
 
 # In a declaration, a "shape" gives the reply's RESP3 types. `is_cheap` skips the dry run that
 # estimates the running time. `run_batch` executes several such commands on one key at once.
-# `returns_old_value` lets the servers keep a larger result than usual, to answer a retry.
 COMMANDS = DeclarationTable()
 reads = COMMANDS.reads
 writes = COMMANDS.writes
@@ -114,7 +113,7 @@ def _add_batch(keyspace: Keyspace, key: str, batch: list[Sequence[Any]]) -> list
 @writes(
     "ZADD key [NX] [XX] [GT] [LT] [CH] [INCR] score member [score member ...]",
     converters={"score": parse_double},
-    shape_by_option={"INCR": DOUBLE},
+    reply_shape_by_option={"INCR": DOUBLE},
     is_cheap=True,
     run_batch=_add_batch,
 )
@@ -206,7 +205,7 @@ def _rank(side: str, keyspace: Keyspace, key: str, member: str, with_score: str 
 for _name, _side in {"ZRANK": "MIN", "ZREVRANK": "MAX"}.items():
     reads(
         f"{_name} key member [WITHSCORE]",
-        shape_by_option={"WITHSCORE": MEMBER_AND_SCORE},
+        reply_shape_by_option={"WITHSCORE": MEMBER_AND_SCORE},
         is_cheap=True,
     )(partial(_rank, _side))
 
@@ -239,8 +238,8 @@ for _side in ("MIN", "MAX"):
         f"ZPOP{_side} key [count]",
         converters={"count": parse_nonnegative_count},
         reply_shape=MEMBER_AND_SCORE,
-        shape_by_option={"count": SCORED_PAIRS},
-        returns_old_value=True,
+        reply_shape_by_option={"count": SCORED_PAIRS},
+        keeps_long_result_for_retry=True,
     )(partial(_pop, _side))
 
 
@@ -248,7 +247,7 @@ for _side in ("MIN", "MAX"):
     "ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]",
     converters={"count": parse_positive_count},
     reply_shape=array(PLAIN, array(MEMBER_AND_SCORE)),
-    returns_old_value=True,
+    keeps_long_result_for_retry=True,
 )
 def pop_first_nonempty(
     keyspace: Keyspace, key_names: tuple[str, ...], side: str, count: int | None
@@ -267,7 +266,7 @@ def pop_first_nonempty(
 @reads(
     "ZRANDMEMBER key [count] [WITHSCORES] [DRAW draw]",
     converters={"count": parse_signed_count},
-    shape_by_option=WITH_SCORES,
+    reply_shape_by_option=WITH_SCORES,
 )
 def _random_members(keyspace: Keyspace, *arguments: Any) -> Result:
     return random_pairs_reply(SortedSet, format_double, keyspace, *arguments)
@@ -335,7 +334,7 @@ def _union(operands: Sequence[_Operand], aggregate: _Aggregate) -> Iterable[Scor
             if member in totals:
                 totals[member] = aggregate(totals[member], score)
             else:
-                operand.keyspace.track_memory(OBJECT_BYTES + len(member))
+                operand.keyspace.charge_memory(OBJECT_BYTES + len(member))
                 totals[member] = score
     return totals.items()
 
@@ -401,7 +400,7 @@ for _name, _combine, _usage in (
     reads(
         f"{_name} {_usage} [WITHSCORES]",
         converters=_converters_for(_name),
-        shape_by_option=WITH_SCORES,
+        reply_shape_by_option=WITH_SCORES,
     )(partial(_combined_reply, _combine))
     _declare = writes(
         f"{_name}STORE destinationkey {_usage}", converters=_converters_for(f"{_name}STORE")

@@ -134,7 +134,7 @@ def _sort_key(
     keyspace: Keyspace, pattern: KeyPattern, element: str, *, is_alphabetic: bool
 ) -> tuple[float, bytes, bytes]:
     keyspace.add_command_cost(SORT_COST)
-    keyspace.track_memory(2 * OBJECT_BYTES + len(element))
+    keyspace.charge_memory(2 * OBJECT_BYTES + len(element))
     weight = _look_up(keyspace, pattern, element)
     if is_alphabetic:
         return weight is not None, _to_bytes(keyspace, weight or ""), _to_bytes(keyspace, element)
@@ -162,7 +162,7 @@ def _look_up(keyspace: Keyspace, pattern: KeyPattern, element: str) -> str | Non
         elif keyspace.type_name(key) == Hash.type_name:
             value = Hash(keyspace, key).get(pattern.field)
     keyspace.add_command_cost(ELEMENT_COST + len(value or ""))
-    keyspace.track_memory(ITEM_BYTES + len(value or ""))
+    keyspace.charge_memory(ITEM_BYTES + len(value or ""))
     return value
 
 

@@ -35,7 +35,9 @@ from multipaxos.machines.state_machine import CommandFailedError, Result
 from multipaxos.machines.texts import bytes_of
 
 COMMANDS = DeclarationTable()
-_declare_delivery = partial(COMMANDS.writes, parser_class=GrammarParser, returns_old_value=True)
+_declare_delivery = partial(
+    COMMANDS.writes, parser_class=GrammarParser, keeps_long_result_for_retry=True
+)
 """Registers a write command whose reply, like that of LPOP, holds stored data."""
 
 AUTOCLAIM_COUNT_DEFAULT = 100

@@ -78,7 +78,7 @@ def _elapsed_ms(keyspace: Keyspace, milliseconds: int) -> int:
     converters=STREAM_CONVERTERS,
     # The reply's RESP types, without and with a count. PLAIN means the default encoding.
     reply_shape=array(PLAIN, PLAIN, PLAIN, ARRAY),
-    shape_by_option={"count": PLAIN},
+    reply_shape_by_option={"count": PLAIN},
 )
 def _pending(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
     group = require_group(keyspace, parsed["key"], parsed["group"])
@@ -130,7 +130,7 @@ def _check_info(parsed: ParsedArguments) -> None:
     f"XINFO {' | '.join(_SUBCOMMANDS)}",
     converters={**STREAM_CONVERTERS, "count": parse_int, FINAL_CHECK: _check_info},
     reply_shape=array(MAP),
-    shape_by_option={
+    reply_shape_by_option={
         "FULL": _map_ending_in(9, _map_ending_in(7, MAP)),  # A stream has 9 fields, a group 7.
         "STREAM": MAP,
         "HELP": PLAIN,

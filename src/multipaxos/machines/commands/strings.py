@@ -76,7 +76,7 @@ def _set_many(keyspace: Keyspace, *pairs: str) -> bool:
     return True
 
 
-@writes("GETSET key value", is_cheap=True, returns_old_value=True)
+@writes("GETSET key value", is_cheap=True, keeps_long_result_for_retry=True)
 def _get_and_set(keyspace: Keyspace, key: str, value: str) -> Result:
     return _set(keyspace, key, value, get="GET")
 
@@ -103,7 +103,7 @@ def _delete(keyspace: Keyspace, *key_names: str) -> Result:
     return sum(map(keyspace.delete, key_names))
 
 
-@writes("GETDEL key", is_cheap=True, returns_old_value=True)
+@writes("GETDEL key", is_cheap=True, keeps_long_result_for_retry=True)
 def _get_and_delete(keyspace: Keyspace, key: str) -> Result:
     value = keyspace.get(key)
     keyspace.delete(key)

@@ -81,7 +81,7 @@ class Declaration:
     - It must access a collection only through a class such as ``List`` or ``Hash``. The raw stored
       value may not yet include the changes made by preceding cheap commands.
     """
-    returns_old_value: bool = False
+    keeps_long_result_for_retry: bool = False
     """
     Whether the command returns a value that it replaces or removes, as GETSET and LPOP do.
 
@@ -92,7 +92,7 @@ class Declaration:
     """Whether its result depends on the time."""
     reply_shape: ReplyShape = PLAIN
     """The RESP types of the reply. The default covers strings, integers and arrays of them."""
-    shape_by_option: Mapping[str, ReplyShape] = field(default_factory=dict)
+    reply_shape_by_option: Mapping[str, ReplyShape] = field(default_factory=dict)
     """
     The RESP types of the reply when certain options, such as WITHSCORES, are given.
 
@@ -190,13 +190,13 @@ class Declaration:
 
     def reply_shape_for(self, command: Command) -> ReplyShape:
         """Return the RESP types of the reply to *command*, which must be valid."""
-        if not self.shape_by_option:
+        if not self.reply_shape_by_option:
             return self.reply_shape
         command, _ = split_database(command)
         command, _ = split_size_limit(command)
         present_options = {*self.syntax.present_options(command)}
         if present_options:
-            for options, shape in self.shape_by_option.items():
+            for options, shape in self.reply_shape_by_option.items():
                 if present_options.issuperset(options.split()):
                     return shape
         return self.reply_shape

@@ -126,7 +126,7 @@ class CostMeter:
         if self.allocation_budget_bytes < 0:
             raise TooCostlyError
 
-    def track_memory(self, size: int) -> None:
+    def charge_memory(self, size: int) -> None:
         """Record that a command keeps *size* more bytes; raise TooCostlyError if too many."""
         self.memory_bytes += size
         if self.memory_bytes > self.memory_bytes_max:

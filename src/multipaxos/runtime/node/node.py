@@ -390,7 +390,7 @@ class Node:
             return None
         return self.requests.costly_reads.read_now(command)
 
-    def stale_read_steps(self, command: Command) -> Steps[Chosen] | None:
+    def incremental_stale_read(self, command: Command) -> Steps[Chosen] | None:
         """
         Return a generator that runs the read *command* on this server's own state, in short steps.
 

@@ -95,7 +95,7 @@ def stale_reply_chunks(command: Command, server: Node, *, uses_base64: bool) -> 
 
     This is used for a stale read that is part of a transaction.
     """
-    steps = server.stale_read_steps(command)
+    steps = server.incremental_stale_read(command)
     try:
         while steps is not None:
             next(steps)

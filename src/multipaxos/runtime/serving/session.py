@@ -203,7 +203,7 @@ class ServerSession(BackEndSession):
             connection.dispatcher.reply(reply, result)
 
         # A slow read runs in steps, between which the event loop serves other clients.
-        if steps := node.stale_read_steps(command):
+        if steps := node.incremental_stale_read(command):
             cancel = node.time_slicer.begin(steps, connection.submitter.catch_errors(on_read))
             connection.dispatcher.cancel_wait = cancel
         else:
