@@ -306,7 +306,7 @@ class Client:
             raise NotReachableError(str(error)) from error
         if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(("REFUSED", "NOPERM ")):
             refusal = parse_outcome(reply)
-            assert isinstance(refusal, Refused), "its first word says so"
+            assert isinstance(refusal, Refused), "the reply's first word determines its type"
             raise RefusedError(refusal.reason, code=refusal.code)
         return reply
 

@@ -279,8 +279,8 @@ class LoginContext:
     def _on_server_switch(self) -> None:
         """Queue all that a newly chosen server must know: clients' names and subscriptions."""
         connection = self.upstream.current
-        assert connection is not None, "it has switched to one"
-        assert connection.status is not None, "that can be used"
+        assert connection is not None, "the proxy has switched to a server"
+        assert connection.status is not None, "that server is usable"
         self.server_switches += 1
         self.blocked_clients.unsent_wait_cancellations = []
         self._unsent_names = dict(self._client_names)

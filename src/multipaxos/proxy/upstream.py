@@ -354,7 +354,7 @@ class Upstream:
         """
         status = connection.status
         now = self._clock.seconds()
-        assert status is not None, "it can be used"
+        assert status is not None, "the connection is usable"
         is_preferred = status.is_master and now >= connection.not_preferred_until
         # A frozen server may still seem to be the master. So if two servers claim that role, prefer
         # the one that has reported the newer link.

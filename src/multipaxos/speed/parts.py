@@ -153,7 +153,7 @@ class ChunkedSnapshots(SpeedHooks):
             self.help_peer(envelope.sender, envelope.instance)
 
     def _send_snapshot_chunk(self, uid: PeerID, outgoing: OutgoingSnapshot, number: int) -> None:
-        assert self.founding is not None, "a server beyond link 0 knows it"
+        assert self.founding is not None, "a server beyond link 0 knows link 0"
         if not outgoing.prepare(number):
             self._requested_chunks[uid] = number
             self.set_timer(CHUNKING_TIMER, PAUSE_SECONDS)

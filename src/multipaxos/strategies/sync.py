@@ -76,7 +76,7 @@ class Synchronization(BaseReplicatedValue):
     @override
     def help_peer(self, uid: PeerID, instance: int) -> None:
         super().help_peer(uid, instance)
-        assert self.founding is not None, "a server beyond link 0 knows it"
+        assert self.founding is not None, "a server beyond link 0 knows link 0"
         self.send(uid, CatchUp(founding=self.founding, snapshot=self.snapshot))
 
     @override

@@ -357,7 +357,7 @@ class _HeaderScanner:
         """Return the end of the request that starts at *begin*, or None while it is incomplete."""
         if self.argument_count is None and not self._read_argument_count(buffer, begin, limits):
             return None
-        assert self.argument_count is not None, "it has begun"
+        assert self.argument_count is not None, "the parser is inside a request"
         while begin + self._header_offset <= len(buffer):
             arguments_left = self.argument_count - self._arguments_read
             if not arguments_left:

@@ -72,7 +72,7 @@ def _failing_run_from_model(
     """
     replay = RoleReplay(model, {})
     replay.replay(result.path)
-    assert result.violation is not None, "only a run that does harm is told"
+    assert result.violation is not None, "only a run with a violation is reported"
     return FailingRun(
         description=CONSEQUENCES[result.violation.name],
         hint=attack.hint,

@@ -76,7 +76,7 @@ class VirtualTime:
             if not scheduled.cancelled:
                 if self.steps >= self.steps_max:
                     raise TooManyStepsError(f"more than {self.steps_max:,} things happen")
-                assert at >= self.now, "TimeGoesForward: planned in the past"
+                assert at >= self.now, "TimeGoesForward: scheduled in the past"
                 self.now = at
                 self.steps += 1
                 scheduled.function(scheduled.argument)

@@ -68,7 +68,7 @@ class DeterministicRandom(Random):
         """Generate an id of *k* = 64 bits: 16 each for server, restarts, link and count."""
         if k != RANDOM_ID_BITS:
             raise UnsupportedRandomnessError
-        assert self.owner is not None, "the chance belongs to a process"
+        assert self.owner is not None, "the random source belongs to a process"
         last_link, count = self.id_counter
         link = self.owner.instance
         count = count + 1 if link == last_link else 1

@@ -111,7 +111,7 @@ def parse_trace_file(path: Path, lines: Iterable[str]) -> ParsedTrace:
     try:
         for number, event in numbered_events(lines):
             if event is None:
-                assert trace is not None, "the header is whole"
+                assert trace is not None, "the header is complete"
                 trace.is_truncated = True
                 break
             if event.kind == "trace":

@@ -74,7 +74,7 @@ def explain_messages(
 
 def _first_event_index(transmission: Transmission) -> int:
     event_index = transmission.ended if transmission.sent is None else transmission.sent
-    assert event_index is not None, "a message was seen to leave or to end"
+    assert event_index is not None, "the trace has the message's sending or its arrival"
     return event_index
 
 

@@ -119,7 +119,7 @@ class SimulatedFileSystem:
 
     def lock(self, path: Path) -> "SimulatedFile":
         """Lock the file at *path*. It is never synced, so a power cut may damage its content."""
-        assert path not in self._locked_paths, "the disk gives out one hold at a time"
+        assert path not in self._locked_paths, "the disk is locked by one process at a time"
         self._locked_paths.add(path)
         content = self._files.get(path)
         if content is None:

@@ -535,7 +535,7 @@ class Processes(ClusterAssembly):
         """Deliver all messages that are queued for *server* in one batch."""
         queued = server.mail
         server.mail = []
-        assert server.driver is not None, "a process that ended has no mail"
+        assert server.driver is not None, "a process that has ended has no pending messages"
         if self.addresses.are_enabled:
             queued = [decoded for decoded in map(self._decode, queued) if decoded]
         if queued:
