@@ -2,7 +2,12 @@
 What a write costs, in bytecodes: ``python benchmarks/bytecodes.py [LOAD] [--by file]``.
 
 Three real servers count what they execute. They take turns and their clocks stand still, so no
-timer fires and messages arrive in the same order in each run, however busy the machine is.
+timer fires and messages arrive in the same order in each run, however busy the machine is. The
+column "before the answer" is the part that the client waits for.
+
+The count shows a gain that is lost in the noise of a timing. But it leaves out C code, the kernel
+and cold caches, so a client's wait improves only about a third as much. Confirm a gain with
+``pairs.py``.
 """
 
 import argparse

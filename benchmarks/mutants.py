@@ -1,8 +1,10 @@
 """
-Plant mistakes by machine: ``python benchmarks/mutants.py``; needs ``pip install cosmic-ray``.
+Mutation testing: ``python benchmarks/mutants.py``; needs ``pip install cosmic-ray``.
 
 Cosmic Ray makes the mutants. Each meets the tests that run its line, and a short campaign. All
-this happens in a copy of the checkout, and a run that was interrupted resumes where it stopped.
+this happens in a copy of the checkout, and a run that was interrupted resumes where it stopped. The
+parts ``atomic`` and ``term`` run only their tests. A mutant that survives needs a test, shows code
+that can be deleted, or changes nothing that matters.
 
 A campaign with Redis clients is too slow to repeat for each mutant of the service. So these mutants
 are planted in groups, and a run that fails is repeated with half of them until it fails with only

@@ -127,14 +127,13 @@ def size(*, rewrites: bool) -> None:
 @main.command()
 @click.option("--count", default=3000, type=click.IntRange(min=2))
 @click.option("--rounds", default=5, type=click.IntRange(min=1))
-@report.table_option
-def users(count: int, rounds: int, *, rewrites: bool) -> None:
+def users(count: int, rounds: int) -> None:
     """Compare a failover to one of three standbys, with one user and with many."""
     times = [(failover_with(1), failover_with(count)) for _ in range(rounds)]
     one, many = map(median, zip(*times, strict=True))
     rows = [("1", f"{one:.2f} s"), (f"{count:,}", f"{many:.2f} s ({many / one:.2f})")]
     table = report.table(("users", f"failover with three standbys, median of {rounds}"), rows)
-    report.publish("valkey-users", [table, machine()], rewrites=rewrites)
+    click.echo(f"{table}\n\n{machine()}")
 
 
 def failover_with(count: int) -> float:
