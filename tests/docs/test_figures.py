@@ -1,5 +1,5 @@
 """
-The line counts in README.md and ARCHITECTURE.md match the code.
+The line counts in README.md and ARCHITECTURE.md, and the limits in the manual, match the code.
 
 The instruments are the tools for testing and study, and the lab is their browser interface.
 """
@@ -8,6 +8,7 @@ import re
 
 import pytest
 from tests.docs.documents import ROOT, read
+from tools.site.lists.bounds import with_values
 
 
 def count_lines(*folders: str) -> int:
@@ -35,3 +36,29 @@ def test_the_documents_say_how_large_each_part_is() -> None:
     for phrase, lines in sizes.items():
         (stated,) = re.findall(phrase.replace("#", r"([\d,]+)"), text)
         assert int(stated.replace(",", "")) == pytest.approx(lines, rel=0.1), phrase
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "a cluster | <machines.charter.MEMBERS_MAX> |",
+        "a key | <machines.declaring.command_parser.KEY_CHARACTERS_MAX> bytes",
+        "a value | <machines.texts.sizes.VALUE_LIMIT_DEFAULT> bytes",
+        "this limit to <configuration.limits.VALUE_BYTES_MAX> bytes",
+        "never over <machines.collections.data_types.LARGE_ELEMENT_BYTES_MAX> bytes",
+        "a field | <machines.collections.data_types.ELEMENT_BYTES_MAX> bytes",
+        "as JSON | <machines.texts.sizes.COMMAND_BYTES_MAX> bytes",
+        "`MGET` | <machines.texts.sizes.REPLY_CHARACTERS_MAX> bytes",
+        "to a server | <front_end.port.context.CONNECTIONS_MAX> |",
+        "time | <front_end.commands.script_protocol.SECONDS_MAX> s",
+        "up to <front_end.commands.script_protocol.SECONDS_WITH_COMMANDS_MAX> s",
+        "Lua memory | <front_end.commands.script_protocol.MEMORY_BYTES_MAX> bytes",
+        "subscriber | <front_end.port.channels.BACKLOG_BYTES_MAX> bytes",
+        "watchers | <runtime.node.change_log.CHANGES_MAX> changes",
+        "changes, and <runtime.node.change_log.CHARACTERS_MAX> bytes",
+        "a result of up to <machines.requests.RESULT_CHARACTERS_MAX> bytes",
+        "the limit is <machines.requests.POPPED_RESULT_BYTES_MAX> bytes",
+    ],
+)
+def test_the_manual_states_the_limits_of_the_code(statement) -> None:
+    assert with_values(statement) in " ".join(read("docs/limits.md").split())

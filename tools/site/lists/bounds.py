@@ -281,9 +281,14 @@ BOUNDS: Mapping[str, Sequence[str]] = {
 def bounds() -> str:
     """List the limits, with their values from the code."""
     return "\n" + "".join(
-        f"## {heading}\n" + bullet_list(PLACEHOLDER.sub(_format_bound, line) for line in lines)
+        f"## {heading}\n" + bullet_list(map(with_values, lines))
         for heading, lines in BOUNDS.items()
     )
+
+
+def with_values(text: str) -> str:
+    """Replace each placeholder in *text* with the value of its constant."""
+    return PLACEHOLDER.sub(_format_bound, text)
 
 
 def _format_bound(placeholder: re.Match[str]) -> str:
