@@ -29,6 +29,7 @@ def ready(timeout_seconds: float) -> None:
 
     Run it in the replica, with the variables of join, such as MULTIPAXOS_PEERS. Use it as a startup
     probe. As a readiness probe, it would take all replicas out of service when the quorum is lost.
+    If a DNS lookup takes several seconds, raise --timeout.
 
     Exit code 0: this replica is not a voter, or it has caught up and every voter that answers is in
     contact with it. Exit code 1: something is missing, which is printed. Exit code 2: a variable
