@@ -525,6 +525,28 @@ def test_many_processes_contending_for_one_key_waste_few_requests() -> None:
     run_in_virtual_time(main())
 
 
+def test_one_failed_reservation_does_not_hold_up_a_large_batch_for_seconds() -> None:
+    async def main() -> None:
+        store = max_backoff_store(0.02)
+        store.timeout_seconds = 60
+        add = atomic_incrementer(store)
+        store.cluster.run_as_other_client(*requests.reserve_command([reservation_key("n")], 60))
+        store.delivery_for = inject_conflicts(store, conflicts=3)
+        batch = asyncio.gather(*(add("n") for _ in range(32)))
+        while "c" not in request_letters(store):  # noqa: ASYNC110 - the time is virtual
+            await asyncio.sleep(0.01)
+        await asyncio.sleep(0.04)
+        store.cluster.run_as_other_client("DEL", reservation_key("n"))
+        freed_at = now()
+
+        await batch
+
+        assert request_letters(store).count("c") == 2
+        assert now() - freed_at < 1
+
+    run_in_virtual_time(main())
+
+
 def test_a_long_backoff_does_not_block_calls_with_other_keys() -> None:
     async def main() -> None:
         store = max_backoff_store(0.01)

@@ -13,6 +13,7 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
 from functools import partial, wraps
+from math import sqrt
 from random import Random
 from typing import Any
 
@@ -194,7 +195,10 @@ class AtomicRunner(ABC):
         if any(call.failed_reservations for call in calls):
             oldest = min(calls, key=lambda call: call.deadline)
             backoff_max = BACKOFF_FRACTION_MAX * oldest.timeout_seconds
-            backoff = min(RESERVATION_BACKOFF_FACTOR * round_seconds, backoff_max)
+            # A batch has longer rounds, and its backoff delays all its calls, so it skips fewer
+            # rounds. Dividing by its full size would let a crowd of batches run out of time.
+            rounds = RESERVATION_BACKOFF_FACTOR / sqrt(len(calls))
+            backoff = min(rounds * round_seconds, backoff_max)
             # New calls wait longer than old calls, so that they finish roughly in order.
             fraction_left = (oldest.deadline - self._now()) / oldest.timeout_seconds
             backoff *= max(0, fraction_left) ** 4
