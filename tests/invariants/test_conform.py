@@ -42,6 +42,7 @@ from multipaxos.instruments.invariants.conformance import (
 from multipaxos.instruments.invariants.linearizability import find_violation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.register import Register
 from multipaxos.text_file import read_lines
 from multipaxos.trace import TraceEvent, check_trace, parse_line, write_trace
 
@@ -544,6 +545,17 @@ def test_traces_that_begin_later_are_checked_from_there(
 
     assert verdict.violation is None, verdict.violation
     assert any("The traces begin at link" in remark for remark in verdict.remarks)
+    assert "I11 Linearizable" not in verdict.not_judged
+
+
+def test_a_key_that_was_written_before_the_traces_begin_is_no_violation(tmp_path: Path) -> None:
+    cluster = run_commands(Register(), ("SET", "k", "early"), *[("GET", "k")] * 8)
+    files = trim_start(split_by_server(cluster.trace.events), fraction=0.5)
+
+    verdict = check_traces(tmp_path, files)
+
+    assert verdict.violation is None, verdict.violation
+    assert verdict.not_judged["I11 Linearizable"] == "the state at the beginning is unknown"
 
 
 def test_a_save_that_was_not_traced_before_a_kill_is_allowed_for(

@@ -65,6 +65,17 @@ def test_a_history_is_read_as_it_was_written() -> None:
     assert machine.kind == "dictionary"
 
 
+def test_a_history_may_contain_administrative_commands() -> None:
+    removal = ("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "C")
+    written = [*HISTORY, Operation(name="admin/1", command=removal, called_at=8, returned_at=9)]
+
+    history, machine = read_history("\n".join(history_lines(written)))
+
+    assert history == written
+    assert machine.kind == "dictionary"
+    assert find_violation(history, machine) == ()
+
+
 @pytest.mark.parametrize(
     "value, is_linearizable", [("3", True), ("4", True), ("8", False), ("nil", False)]
 )

@@ -11,6 +11,7 @@ from multipaxos.chain.links import Chosen, Link, Outcome, Refused, RequestID, Un
 from multipaxos.instruments.invariants.conformance.trace_files import BadTracesError, TraceLine
 from multipaxos.instruments.invariants.linearizability import Operation, Status
 from multipaxos.instruments.invariants.linearizability.operation import Result, build_operation
+from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.execution.pipelined import unwrap_machine
 from multipaxos.machines.pipelines import (
     PIPELINE_NAMES,
@@ -139,9 +140,12 @@ class HistoryBuilder:
 
     @property
     def are_keyless(self) -> bool:
-        """Whether all requests use only the register: the single value that has no key."""
+        """Whether no request uses a key: each is administrative, or uses only the register."""
         commands = (commands_of(request.command) for request in self._requests.values())
-        return all(map(is_keyless, chain.from_iterable(commands)))
+        return all(
+            command[0] == MULTIPAXOS or is_keyless(command)
+            for command in chain.from_iterable(commands)
+        )
 
     def untraced_writes(
         self, links: Mapping[int, Link], *, covers_whole_chain: bool

@@ -174,6 +174,8 @@ class _TraceChecker:
             self._record_violation(violation)
         verdict.merged = self.merged_trace.events
         verdict.history = replay.history_builder.history(self._chosen_links())
+        if not self.covers_whole_chain and not self._uses_only_the_register():
+            verdict.not_judged.setdefault(LINEARIZABLE, "the state at the beginning is unknown")
         if verdict.violation is None and LINEARIZABLE not in verdict.not_judged:
             self._check_history()
         if replay.steps.abandoned_reason:
@@ -204,6 +206,11 @@ class _TraceChecker:
             self.replay.use_quorums(line)
             quorums.check_intersection()
         self.replay.line = None
+
+    def _uses_only_the_register(self) -> bool:
+        # Only a register, a single value without a key, can be checked from an unknown state.
+        is_register = isinstance(unwrap_machine(self.machine), Register)
+        return is_register and self.replay.history_builder.are_keyless
 
     def _check_history(self) -> None:
         untraced_writes = self.replay.history_builder.untraced_writes(
@@ -244,10 +251,6 @@ class _TraceChecker:
                 "broken rule may go unnoticed; what is reported is broken all the same."
             )
         if not self.covers_whole_chain:
-            # Only a register, a single value without a key, can be checked from an unknown state.
-            is_register = isinstance(unwrap_machine(self.machine), Register)
-            if not (is_register and self.replay.history_builder.are_keyless):
-                verdict.not_judged.setdefault(LINEARIZABLE, "the state at the beginning is unknown")
             if gaps.first_link is None:
                 remark = "The traces have no save, so the state of the chain is not known."
             else:

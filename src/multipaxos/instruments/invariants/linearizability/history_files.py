@@ -25,6 +25,7 @@ from multipaxos.instruments.invariants.linearizability.operation import (
     Operation,
     Status,
 )
+from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.register import Register
@@ -73,7 +74,7 @@ def read_history(
         lines = enumerate(text.split("\n"), start=1)
         history = [_parse_operation(line, number) for number, line in lines if line.strip()]
         dictionary = PipelinedMachine(Dictionary())
-        has_keys = all(dictionary.refusal(op.command) is None for op in history)
+        has_keys = all(dictionary.refusal(op.command) is None for op in _data_operations(history))
     else:
         events = _parse_client_events(text)
         if machine is None:
@@ -86,13 +87,18 @@ def read_history(
         raise BadHistoryError("it is empty: nobody called anything")
     if not machine:
         machine = Dictionary() if has_keys else Register()
-    for operation in history:
+    for operation in _data_operations(history):
         syntax_error = PipelinedMachine(machine).refusal(operation.command)
         if syntax_error is not None:
             raise BadHistoryError(
                 f"{operation.name} is not a command of the {machine.kind}: {syntax_error}"
             )
     return history, PipelinedMachine(machine)
+
+
+def _data_operations(history: History) -> list[Operation]:
+    """Leave out the administrative operations, which change only the members or the settings."""
+    return [operation for operation in history if operation.command[:1] != (MULTIPAXOS,)]
 
 
 # -- JSON ------------------------------------------------------------------------------------------
