@@ -558,6 +558,18 @@ def test_a_key_that_was_written_before_the_traces_begin_is_no_violation(tmp_path
     assert verdict.not_judged["I11 Linearizable"] == "the state at the beginning is unknown"
 
 
+@pytest.mark.parametrize("begins_late", [False, True])
+def test_a_history_from_incomplete_traces_is_exported_with_a_warning(tmp_path, files, begins_late):
+    if begins_late:
+        files = trim_start(files, fraction=0.4)
+    paths = map(str, write_traces(tmp_path, files))
+
+    result = CliRunner().invoke(main, ["conform", *paths, "--history", str(tmp_path / "history")])
+
+    assert result.exit_code == 0
+    assert ("A checker may wrongly reject" in result.output) == begins_late
+
+
 def test_a_save_that_was_not_traced_before_a_kill_is_allowed_for(
     tmp_path: Path, files: TracesByServer
 ) -> None:

@@ -29,7 +29,7 @@ from multipaxos.instruments.invariants.linearizability import (
     history_lines,
     porcupine_lines,
 )
-from multipaxos.instruments.invariants.names import INVARIANT_NAMES, LINEARIZABLE
+from multipaxos.instruments.invariants.names import INVARIANT_NAMES, LINEARIZABLE, STEPS_ALLOWED
 from multipaxos.instruments.invariants.quorums import format_names
 from multipaxos.machines import find_machine
 from multipaxos.trace import printable
@@ -96,7 +96,16 @@ def conform(
         if (path := outputs[name]) is not None:
             with report_write_errors(path), as_bad_input(NotExpressibleError):
                 path.write_text("".join(f"{line}\n" for line in lines(verdict)), encoding="utf-8")
-    _print_verdict(Printer(), verdict)
+    printer = Printer()
+    _print_verdict(printer, verdict)
+    exports_history = any(outputs[name] for name in EXPORTS if name != "merge")
+    # These two checks are left out if the traces are incomplete, or have several clocks.
+    if exports_history and verdict.not_judged.keys() & {STEPS_ALLOWED, LINEARIZABLE}:
+        printer.print(
+            "A checker may wrongly reject the exported history, unless it comes from the traces "
+            "of all servers, on one machine, since the cluster's first start.",
+            style=WAITING_STYLE,
+        )
     if verdict.violation is not None:
         sys.exit(EXIT_FAILED)
     if verdict.undecided is not None:
