@@ -81,6 +81,8 @@ def test_the_manual_s_first_page_lists_every_page() -> None:
 
     assert listed == pages - {"README.md"} | {
         "../ARCHITECTURE.md",
+        "../CHANGELOG.md",
+        "../benchmarks/README.md",
         "../example/README.md",
         "../example/store/README.md",
         "../spec/README.md",
@@ -104,7 +106,7 @@ def test_no_hyperlink_is_broken(document: str) -> None:
             continue
         name, _, anchor = target.partition("#")
         path = (ROOT / document).parent / name if name else ROOT / document
-        assert path.exists(), target
+        assert path.is_file(), f"{target} is missing, or a folder, which the site cannot show"
         if anchor:
             assert "--" not in anchor, f"{target}: the site gives that heading another anchor"
             assert anchor in anchors(str(path.resolve().relative_to(ROOT))), target

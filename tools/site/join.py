@@ -44,6 +44,7 @@ def main() -> None:
         else:
             insert(page, TO_THE_MANUAL.format(root=root), behind='<meta charset="utf-8">\n')
     print(f"open {SITE / 'index.html'}, or hand out {SITE} with any web server")
+    print(f"the manual begins at {SITE / 'manual/index.html'}")
 
 
 def link_to_the_site(path: Path, root: str) -> None:

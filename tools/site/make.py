@@ -22,7 +22,6 @@ BUILD = ROOT / "build/manual"
 STYLESHEET = ROOT / "src/multipaxos/instruments/lab/static/look.css"
 
 OTHERS = {
-    "Everyone": {"Benchmarks": "benchmarks/README.md", "Changelog": "CHANGELOG.md"},
     "Contributors": {"Contributing": "CONTRIBUTING.md", "Tools": "tools/README.md"},
 }
 """Pages that end a group of the menu, unless docs/README.md lists them."""

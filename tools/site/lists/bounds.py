@@ -7,6 +7,7 @@ the servers.
 
 import importlib
 import re
+import sys
 from collections.abc import Mapping, Sequence
 
 from tools.site.lists.markdown import (
@@ -310,3 +311,7 @@ def constant_value(name: str) -> float:
     module, _, constant = name.rpartition(".")
     value: float = getattr(importlib.import_module(f"multipaxos.{module}"), constant)
     return value
+
+
+if __name__ == "__main__":
+    sys.stdout.write(bounds())
