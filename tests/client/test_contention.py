@@ -15,6 +15,7 @@ from tests.client.fake_cluster import ALL_ENDPOINTS, FakeCluster, FakeConnection
 
 from multipaxos import AsyncValue, NotReachableError
 from multipaxos.client.servers import Servers
+from multipaxos.client.sessions.master_route import MASTER_CONNECT_SECONDS_MAX, MasterRoute
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.transport.asyncio_backend import AsyncioBackend
 from multipaxos.machines.dictionary import Dictionary
@@ -43,13 +44,14 @@ class SlowCluster(FakeCluster):
         async with asyncio.timeout(timeout_seconds):
             await asyncio.sleep(self.busy_until[server] - now())
 
-    def new_store(self):
+    def new_store(self, **pool_options):
         pool = SessionPool(
             name="store",
             servers=Servers(ALL_ENDPOINTS),
             password=None,
             make_backend=lambda: SlowBackend(self),
             clock=now,
+            **pool_options,
         )
         return AsyncValue(pool, timeout_seconds=5)
 
@@ -104,6 +106,20 @@ def test_the_calls_that_wait_through_an_outage_name_its_cause():
         await asyncio.gather(*(fail(number / 100) for number in range(30)))
         cluster.servers[ALL_ENDPOINTS[0]].is_down = False
         assert await store.set("k", "v")
+
+    run_in_virtual_time(main())
+
+
+def test_a_slow_handshake_with_the_master_is_not_abandoned_for_another_with_the_same_server():
+    async def main():
+        cluster = SlowCluster()
+        route = MasterRoute(ALL_ENDPOINTS)
+        route.target = ALL_ENDPOINTS[0]
+        cluster.busy_until[route.target] = 2 * MASTER_CONNECT_SECONDS_MAX
+
+        assert await cluster.new_store(route=route).set("k", "v")
+
+        assert cluster.handshakes == 1
 
     run_in_virtual_time(main())
 

@@ -377,6 +377,8 @@ class ClientSession:
         """Connect to *master* if that is quick. Otherwise the request goes to any server."""
         if master is None or master == self.server:
             return
+        if self.server is None and master == self.servers.preferred:
+            return  # The request goes there anyway, and a slow handshake should not be repeated.
         self.route.was_used = True
         now = self.clock()
         seconds = min(MASTER_CONNECT_SECONDS_MAX, MASTER_CONNECT_FRACTION_MAX * (deadline - now))
