@@ -26,7 +26,9 @@ from multipaxos.recipes import (
     AsyncQueue,
     AsyncReadLock,
     AsyncSemaphore,
+    AsyncSession,
 )
+from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
 from multipaxos.recipes.leasing import wait_queue
 from multipaxos.recipes.leasing.wait_queue import WAITERS_MAX
 
@@ -167,6 +169,51 @@ def test_a_call_queued_behind_others_times_out_on_time_in_an_outage(
         )
 
         assert simulation.now - started_at < 1.25
+
+
+SHORT_LEASE_SECONDS = 0.2
+
+
+def run_backlog(simulation, use_key, *, tasks):
+    """Call *use_key* in each of many *tasks*, of which two may send requests at a time."""
+    program = simulation.program()
+    program.call_limiter = ConcurrencyLimiter(2, program.new_event)
+    started_at = simulation.now
+    calls = [
+        simulation.start(program, partial(use_key, program, f"{program.name}/{number}"))
+        for number in range(tasks)
+    ]
+    results = [simulation.wait_for_result(call) for call in calls]
+    assert simulation.now - started_at > SHORT_LEASE_SECONDS, "the backlog is too short"
+    return results
+
+
+async def acquire_with_lock(program, key):
+    return await AsyncLock(program, key=key, lease_seconds=SHORT_LEASE_SECONDS).acquire()
+
+
+async def acquire_with_session(program, key):
+    return await AsyncSession(program, lease_seconds=SHORT_LEASE_SECONDS).hold(key)
+
+
+@pytest.mark.parametrize("acquire", [acquire_with_lock, acquire_with_session])
+def test_waiting_behind_other_calls_does_not_use_up_a_new_lease(simulation, acquire):
+    """Otherwise each lease would need a renewal at once, which would lengthen the backlog."""
+    with simulation.record_commands() as commands:
+        results = run_backlog(simulation, acquire, tasks=150)
+
+    assert all(results)
+    assert len(commands) == 150
+
+
+@pytest.mark.parametrize("lock_type", [AsyncLock, AsyncReadLock])
+def test_a_lock_does_not_expire_while_its_release_waits_behind_other_calls(simulation, lock_type):
+    async def acquire_and_release(program, key):
+        lock = lock_type(program, key=key, lease_seconds=SHORT_LEASE_SECONDS)
+        await lock.acquire()
+        return await lock.release()
+
+    assert all(run_backlog(simulation, acquire_and_release, tasks=150))
 
 
 # -- leftovers -------------------------------------------------------------------------------------

@@ -228,7 +228,7 @@ class RecipeCall:
 
     async def execute(self, *command: str) -> Reply:
         """Return the reply to *command*, or raise as the store's methods do."""
-        seconds = await self._acquire_permit()
+        seconds = await self.acquire_permit()
         store = self._runner.store
         timeout_option = {"timeout_seconds": seconds} if seconds < store.timeout_seconds else {}
         outcome = store.execute(*command, **timeout_option)
@@ -318,9 +318,9 @@ class RecipeCall:
             raise error
         await self.sleep(min(RETRY_SECONDS, self.deadline.seconds_left))
 
-    async def _acquire_permit(self) -> float:
+    async def acquire_permit(self, *, is_urgent: bool = False) -> float:
         """
-        Wait for a permit from the limiter; return the seconds that are left for a request.
+        Wait for a permit, unless the call has one; return the seconds that are left for a request.
 
         The wait fails at the deadline, or when no call has had a reply within the store's timeout.
         So overload only delays a request.
@@ -331,7 +331,7 @@ class RecipeCall:
         seconds = self.deadline.seconds_left + self.deadline.grace_seconds
         if seconds <= 0:
             raise NotReachableError("there was no time left to ask a server")
-        permit = self._permit = self._permit or limiter.request_permit()
+        permit = self._permit = self._permit or limiter.request_permit(is_urgent=is_urgent)
         while (seconds_left := seconds - (runner.now() - started_at)) > 0:
             if permit.is_set():
                 return seconds_left

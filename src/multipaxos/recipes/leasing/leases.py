@@ -219,6 +219,7 @@ class LeaseSet:
         if queue_entry is not None:
             watched = {**watched, queue_entry.key: queue_entry.value}
             transaction += queue_entry.release_commands
+        await call.acquire_permit()  # First, so that this wait does not use up the lease.
         lease.valid_until = self.now() + self.validity_seconds
         try:
             link, results = await call.transact(watched, *transaction)
@@ -456,9 +457,13 @@ class LeaseSet:
         fast_release: ReleaseFunction | None = None,
     ) -> bool:
         """Release *leases*, trying *fast_release* first; return whether all were still held."""
+        if not leases:
+            return True
         self._remove(leases)
         try:
-            if fast_release is not None and leases and await fast_release(leases[0], call):
+            # The leases are no longer renewed, so they could expire behind a backlog of calls.
+            await call.acquire_permit(is_urgent=True)
+            if fast_release is not None and await fast_release(leases[0], call):
                 return True
             return await self._release_all(leases, call)
         except BaseException:

@@ -127,6 +127,7 @@ class HandoffWaiter(QueuedWaiter[HeldLease]):
 
     async def _enqueue_for_handoff(self) -> HeldLease | Blocked | None:
         """Return the lease if it comes soon, else Blocked (keep waiting); None if refused."""
+        await self._call.acquire_permit()  # First, so that this wait does not use up the lease.
         leases = self._leases
         key = self._key
         handoff = self._handoff
