@@ -174,20 +174,6 @@ def test_a_call_queued_behind_others_times_out_on_time_in_an_outage(
 SHORT_LEASE_SECONDS = 0.2
 
 
-def run_backlog(simulation, use_key, *, tasks):
-    """Call *use_key* in each of many *tasks*, of which two may send requests at a time."""
-    program = simulation.program()
-    program.call_limiter = ConcurrencyLimiter(2, program.new_event)
-    started_at = simulation.now
-    calls = [
-        simulation.start(program, partial(use_key, program, f"{program.name}/{number}"))
-        for number in range(tasks)
-    ]
-    results = [simulation.wait_for_result(call) for call in calls]
-    assert simulation.now - started_at > SHORT_LEASE_SECONDS, "the backlog is too short"
-    return results
-
-
 async def acquire_with_lock(program, key):
     return await AsyncLock(program, key=key, lease_seconds=SHORT_LEASE_SECONDS).acquire()
 
@@ -199,21 +185,17 @@ async def acquire_with_session(program, key):
 @pytest.mark.parametrize("acquire", [acquire_with_lock, acquire_with_session])
 def test_waiting_behind_other_calls_does_not_use_up_a_new_lease(simulation, acquire):
     """Otherwise each lease would need a renewal at once, which would lengthen the backlog."""
+    program = simulation.program()
+    program.call_limiter = ConcurrencyLimiter(2, program.new_event)
+    keys = [f"k{number}" for number in range(150)]
+    started_at = simulation.now
+
     with simulation.record_commands() as commands:
-        results = run_backlog(simulation, acquire, tasks=150)
+        calls = [simulation.start(program, partial(acquire, program, key)) for key in keys]
+        assert all(map(simulation.wait_for_result, calls))
 
-    assert all(results)
-    assert len(commands) == 150
-
-
-@pytest.mark.parametrize("lock_type", [AsyncLock, AsyncReadLock])
-def test_a_lock_does_not_expire_while_its_release_waits_behind_other_calls(simulation, lock_type):
-    async def acquire_and_release(program, key):
-        lock = lock_type(program, key=key, lease_seconds=SHORT_LEASE_SECONDS)
-        await lock.acquire()
-        return await lock.release()
-
-    assert all(run_backlog(simulation, acquire_and_release, tasks=150))
+    assert simulation.now - started_at > SHORT_LEASE_SECONDS, "the backlog is too short"
+    assert len(commands) == len(keys)
 
 
 # -- leftovers -------------------------------------------------------------------------------------

@@ -318,7 +318,7 @@ class RecipeCall:
             raise error
         await self.sleep(min(RETRY_SECONDS, self.deadline.seconds_left))
 
-    async def acquire_permit(self, *, is_urgent: bool = False) -> float:
+    async def acquire_permit(self) -> float:
         """
         Wait for a permit, unless the call has one; return the seconds that are left for a request.
 
@@ -331,7 +331,7 @@ class RecipeCall:
         seconds = self.deadline.seconds_left + self.deadline.grace_seconds
         if seconds <= 0:
             raise NotReachableError("there was no time left to ask a server")
-        permit = self._permit = self._permit or limiter.request_permit(is_urgent=is_urgent)
+        permit = self._permit = self._permit or limiter.request_permit()
         while (seconds_left := seconds - (runner.now() - started_at)) > 0:
             if permit.is_set():
                 return seconds_left

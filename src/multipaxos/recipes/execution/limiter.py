@@ -28,7 +28,7 @@ _GRANTED_PERMIT.set()
 
 
 class ConcurrencyLimiter:
-    """Admits *capacity* callers at a time, in order, except that urgent callers go first."""
+    """Admits *capacity* callers at a time, in order."""
 
     def __init__(self, capacity: int, new_event: Callable[[], EventLike]) -> None:
         self.last_reply_at = -inf
@@ -39,11 +39,10 @@ class ConcurrencyLimiter:
         """How many callers are admitted at the moment."""
         self._waiting: OrderedDict[EventLike, None] = OrderedDict()
         """The events of the waiting callers, oldest first."""
-        self._urgent_waiting: OrderedDict[EventLike, None] = OrderedDict()
         # Reentrant, because garbage collection of an abandoned call may release a permit.
         self._lock = threading.RLock()
 
-    def request_permit(self, *, is_urgent: bool = False) -> EventLike:
+    def request_permit(self) -> EventLike:
         """
         Return a permit: an event that is set once the caller is admitted.
 
@@ -54,8 +53,7 @@ class ConcurrencyLimiter:
                 self._active_count += 1
                 return _GRANTED_PERMIT
             event = self._new_event()
-            queue = self._urgent_waiting if is_urgent else self._waiting
-            queue[event] = None
+            self._waiting[event] = None
             return event
 
     def release_permit(self, permit: EventLike) -> None:
@@ -63,11 +61,8 @@ class ConcurrencyLimiter:
         with self._lock:
             if permit in self._waiting:
                 del self._waiting[permit]
-            elif permit in self._urgent_waiting:
-                del self._urgent_waiting[permit]
-            elif self._urgent_waiting or self._waiting:
-                queue = self._urgent_waiting or self._waiting
-                next_permit, _ = queue.popitem(last=False)
+            elif self._waiting:
+                next_permit, _ = self._waiting.popitem(last=False)
                 next_permit.set()
             else:
                 self._active_count -= 1

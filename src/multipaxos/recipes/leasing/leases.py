@@ -457,13 +457,9 @@ class LeaseSet:
         fast_release: ReleaseFunction | None = None,
     ) -> bool:
         """Release *leases*, trying *fast_release* first; return whether all were still held."""
-        if not leases:
-            return True
         self._remove(leases)
         try:
-            # The leases are no longer renewed, so they could expire behind a backlog of calls.
-            await call.acquire_permit(is_urgent=True)
-            if fast_release is not None and await fast_release(leases[0], call):
+            if fast_release is not None and leases and await fast_release(leases[0], call):
                 return True
             return await self._release_all(leases, call)
         except BaseException:
