@@ -2,7 +2,7 @@
 Tests of composing a replica's class from strategies, which are mixins that are selected by name.
 
 The outermost strategy comes first in the method resolution order. ``CUSTOM_MODULE`` has sample
-user-written strategies, some of them deliberately invalid. ``SHORTCUTS`` stands for all strategies
+user-written strategies, some of them deliberately invalid. ``NON_TEXTBOOK_GROUP`` stands for all strategies
 that are only optimizations; they are in the package ``speed``. ``NOT_EXPLORED`` lists those that
 the model checker leaves out.
 """
@@ -12,12 +12,12 @@ import pytest
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.composition import (
-    INDISPENSABLE,
     MASTER_ONLY_STRATEGIES,
+    NON_TEXTBOOK_GROUP,
     NOT_EXPLORED,
     OPT_IN,
-    SHORTCUTS,
     STRATEGIES,
+    UNREMOVABLE_STRATEGIES,
     UnknownStrategyError,
     check_strategies_start,
     compose,
@@ -44,7 +44,9 @@ def test_a_server_without_mastership_lacks_only_the_master_strategies() -> None:
 
 
 # "courtesy" is a compatibility fallback for peers that need every acceptance in full.
-@pytest.mark.parametrize("name", sorted(set(DEFAULT_STRATEGIES) - {*INDISPENSABLE, "courtesy"}))
+@pytest.mark.parametrize(
+    "name", sorted(set(DEFAULT_STRATEGIES) - {*UNREMOVABLE_STRATEGIES, "courtesy"})
+)
 def test_most_strategies_can_be_left_out(name: str) -> None:
     names = strategy_names(master=True, without=(name,))
 
@@ -64,7 +66,7 @@ def test_a_custom_strategy_disables_pipelining_unless_it_is_requested() -> None:
     assert "pipelining" in strategy_names(master=True, extra=("thrifty",))
 
 
-@pytest.mark.parametrize("name", INDISPENSABLE)
+@pytest.mark.parametrize("name", UNREMOVABLE_STRATEGIES)
 def test_a_strategy_needed_for_safety_cannot_be_left_out(name: str) -> None:
     with pytest.raises(UnknownStrategyError) as caught:
         strategy_names(master=True, without=(name,))
@@ -86,16 +88,16 @@ TEXTBOOK_STRATEGIES = (
 
 
 def test_a_server_without_optimizations_has_only_the_textbook_strategies() -> None:
-    names = strategy_names(master=False, without=(SHORTCUTS,))
+    names = strategy_names(master=False, without=(NON_TEXTBOOK_GROUP,))
 
     assert names == TEXTBOOK_STRATEGIES
-    assert strategy_names(master=True, without=(SHORTCUTS,)) == (
+    assert strategy_names(master=True, without=(NON_TEXTBOOK_GROUP,)) == (
         *TEXTBOOK_STRATEGIES[:3],
         "reads",
         "master",
         *TEXTBOOK_STRATEGIES[3:],
     )
-    assert strategy_names(master=False, without=(SHORTCUTS,), extra=("replay",)) == (
+    assert strategy_names(master=False, without=(NON_TEXTBOOK_GROUP,), extra=("replay",)) == (
         *TEXTBOOK_STRATEGIES[:5],
         "replay",
         *TEXTBOOK_STRATEGIES[5:],

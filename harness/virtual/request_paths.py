@@ -17,7 +17,7 @@ from harness.virtual.proxy import ProxyHarness
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from multipaxos.chain.links import Chosen, Refused
-from multipaxos.chain.messages import RELEASE
+from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.embedding import ReplicatedValue
 from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
 from multipaxos.machines.json_values import result_from_json
@@ -72,7 +72,7 @@ class SimulatedStore:
         self,
         *,
         quota_mib: int = 1,
-        version: int = RELEASE,
+        version: int = CURRENT_RELEASE,
         has_master: bool = False,
         **settings: Any,
     ) -> None:
@@ -82,11 +82,11 @@ class SimulatedStore:
         For an older state machine *version* there are three servers too. Server C is then cut off,
         which keeps the chain from upgrading.
         """
-        is_single_server = version == RELEASE and not has_master
+        is_single_server = version == CURRENT_RELEASE and not has_master
         self.cluster = Cluster(
             has_master=has_master, uids="A" if is_single_server else "ABC", **settings
         )
-        self.cluster.cut_off = set() if version == RELEASE else {"C"}
+        self.cluster.cut_off = set() if version == CURRENT_RELEASE else {"C"}
         self.cluster.restart_with_settings(quota_mib=quota_mib, machine_version=version)
         self.server = server = self.cluster.server
         self.changes: list[tuple[bytes, bytes | None]] = []

@@ -96,14 +96,14 @@ def _names_where(predicate: Callable[[Strategy], bool]) -> tuple[str, ...]:
 OPT_IN = _names_where(lambda strategy: not strategy.is_usual)
 """Strategies that are off by default."""
 MASTER_ONLY_STRATEGIES = _names_where(lambda strategy: strategy.for_masters)
-INDISPENSABLE = _names_where(lambda strategy: not strategy.is_removable)
+UNREMOVABLE_STRATEGIES = _names_where(lambda strategy: not strategy.is_removable)
 """Strategies that cannot be left out, because the other servers' guarantees rely on them."""
 NOT_EXPLORED = _names_where(lambda strategy: not strategy.is_explored)
 """Strategies that the model checker adds only on request, because they multiply its states."""
 
 NON_TEXTBOOK_STRATEGIES = _names_where(lambda strategy: not strategy.is_plain)
 """Strategies that a plain server omits: it has only textbook Paxos and what safety needs."""
-SHORTCUTS = "shortcuts"
+NON_TEXTBOOK_GROUP = "shortcuts"
 """Shorthand for NON_TEXTBOOK_STRATEGIES in a list of strategies to leave out."""
 
 REMOVED_STRATEGIES = ("early", "abstention", "vouching")
@@ -256,12 +256,12 @@ def strategy_names(
     Return the strategies of a server, outermost first.
 
     *master* adds the strategies that elect and use a master. *without* removes strategies, or all
-    :data:`SHORTCUTS`. *extra* adds strategies and their dependencies. Raises UnknownStrategyError.
+    :data:`NON_TEXTBOOK_GROUP`. *extra* adds strategies and their dependencies. Raises UnknownStrategyError.
     """
-    if SHORTCUTS in without:
+    if NON_TEXTBOOK_GROUP in without:
         expanded = (*without, *NON_TEXTBOOK_STRATEGIES)
-        without = [name for name in expanded if name != SHORTCUTS and name not in extra]
-    removable = [name for name in STRATEGIES if name not in (*INDISPENSABLE, *OPT_IN)]
+        without = [name for name in expanded if name != NON_TEXTBOOK_GROUP and name not in extra]
+    removable = [name for name in STRATEGIES if name not in (*UNREMOVABLE_STRATEGIES, *OPT_IN)]
     for name in without:
         if name in OPT_IN:
             raise UnknownStrategyError(f"{name!r} is already off by default")

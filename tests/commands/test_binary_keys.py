@@ -6,7 +6,7 @@ UTF-8 (``escapes.text_of``). Later versions store binary values as base64 behind
 (``value_from_bytes``), and also keys that begin with that prefix (``text_of``). A stored value may
 be a tuple with an expiry time, or with the lease key to which it is ``ATTACHED``.
 
-A cluster switches to the newest version, ``RELEASE``, once no member is cut off. The version is a
+A cluster switches to the newest version, ``CURRENT_RELEASE``, once no member is cut off. The version is a
 replicated setting (the ``Rules`` in the ``Charter``). ``REQUEST_PATHS`` are the ways to send
 commands, such as a pipeline or a transaction.
 """
@@ -21,7 +21,7 @@ from tests.commands.test_request_paths import REQUEST_PATHS
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import RequestID, Snapshot, Update, Updates
-from multipaxos.chain.messages import RELEASE
+from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.instruments.simulation.workloads.redis.command_generator import (
     BASE64_PREFIX_BYTES,
     BINARY_STRINGS,
@@ -76,7 +76,7 @@ def test_binary_keys_and_values_survive_a_version_switch(version: int, request_p
     )
     check()
     store.cluster.cut_off = set()
-    store.cluster.run_until(lambda: store.server.replica.machine.version == RELEASE)
+    store.cluster.run_until(lambda: store.server.replica.machine.version == CURRENT_RELEASE)
     check()
 
 
@@ -163,7 +163,7 @@ def test_an_upgrade_restores_keys_that_were_unreachable_in_version_4() -> None:
 
 def test_a_request_encoded_for_version_3_is_refused_after_the_version_switch() -> None:
     """The request would set a different key or value than its client sent."""
-    rules = Rules(sessions_max=9, machine_version=RELEASE)
+    rules = Rules(sessions_max=9, machine_version=CURRENT_RELEASE)
     # `since` is the link that last changed the charter, or the first that may hold an update.
     snapshot = Snapshot(value=Map(), charter=Charter(members=(), rules=rules, since=7))
     updates = tuple(

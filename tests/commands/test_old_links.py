@@ -3,7 +3,7 @@ Links recorded by old releases replay with the same results, and old chains can 
 
 ``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
 version must never change its behavior. ``Register`` is the variant that also has a value without a
-key. ``SecondDictionary`` and ``ThirdDictionary`` are versions 2 and 3, and ``RELEASE`` is the
+key. ``SecondDictionary`` and ``ThirdDictionary`` are versions 2 and 3, and ``CURRENT_RELEASE`` is the
 newest version. A machine's ``forms`` declare the syntax of its commands.
 """
 
@@ -15,7 +15,7 @@ from harness.virtual.cluster import Cluster
 from immutables import Map
 from tests.commands.replay import replay
 
-from multipaxos.chain.messages import RELEASE
+from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.machines.dictionary import Dictionary, SecondDictionary, ThirdDictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import CommandForm, Failure
@@ -45,7 +45,8 @@ def test_old_links_replay_as_they_did_in_their_release(path: Path) -> None:
 def test_the_newest_version_has_old_links() -> None:
     """Without recorded links, no test would notice a change to the version after its release."""
     assert any(
-        f'"version": {RELEASE},' in path.read_text() for path in OLD_LINKS_DIRECTORY.glob("*.jsonl")
+        f'"version": {CURRENT_RELEASE},' in path.read_text()
+        for path in OLD_LINKS_DIRECTORY.glob("*.jsonl")
     )
 
 
@@ -72,7 +73,7 @@ def test_a_chain_switches_versions_only_when_every_member_has_answered() -> None
     cluster.cut_off = set()
     cluster.run_until(
         lambda: all(
-            server.replica.machine.version == RELEASE for server in cluster.servers.values()
+            server.replica.machine.version == CURRENT_RELEASE for server in cluster.servers.values()
         )
     )
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.chain.messages import RELEASE
+from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.versions.definitions import COMMANDS_V4
@@ -62,6 +62,6 @@ def test_a_released_version_has_the_commands_of_its_release(version: int) -> Non
 def test_both_machines_have_every_version_up_to_the_release() -> None:
     """A server infers from a peer's release number which versions the peer supports."""
     for machine in (Dictionary(), Register()):
-        versions = range(1, RELEASE + 1)
+        versions = range(1, CURRENT_RELEASE + 1)
         assert [machine.of_version(version).version for version in versions] == [*versions]
-        assert machine.version == RELEASE
+        assert machine.version == CURRENT_RELEASE

@@ -18,7 +18,7 @@ from tests.defects.support import RecordingCluster
 
 from composable_paxos import Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain.links import Founding, Nothing, Snapshot
-from multipaxos.chain.messages import RELEASE, CatchUp, Envelope, OtherChain, Sync
+from multipaxos.chain.messages import CURRENT_RELEASE, CatchUp, Envelope, OtherChain, Sync
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.cluster import CLUSTER, FOUNDED_CHAIN
@@ -33,7 +33,9 @@ BOOTSTRAP_LINK = Founding(
     chain_id=FOUNDED_CHAIN,
     machine_kind="register",
     founders=tuple((uid, f"birth-of-{uid}") for uid in "ABC"),
-    rules=Rules(sessions_max=Settings().sessions_max, machine_version=RELEASE, quota_mib=2048),
+    rules=Rules(
+        sessions_max=Settings().sessions_max, machine_version=CURRENT_RELEASE, quota_mib=2048
+    ),
 )
 SYNC_ENVELOPE = Envelope(
     cluster=CLUSTER,

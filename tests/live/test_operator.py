@@ -15,7 +15,7 @@ from click.testing import CliRunner, Result
 from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_cluster
 from tests.live.test_upgrade import program_at_commit
 
-from multipaxos.chain.messages import RELEASE
+from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.cli import main
 from multipaxos.instruments.cli.server_harness import wait_until
 
@@ -65,7 +65,9 @@ def test_an_upgrade_with_a_pinned_version_can_be_rolled_back_until_finished(
 
         restart("A")
         assert run_cli(cluster, "upgrade", "finish", "--timeout", "60").exit_code == 0
-        wait_for_log_line(cluster, "A", f"the rule machine_version changed from 8 to {RELEASE}")
+        wait_for_log_line(
+            cluster, "A", f"the rule machine_version changed from 8 to {CURRENT_RELEASE}"
+        )
         assert "nothing to finish" in run_cli(cluster, "upgrade", "finish").output
         # B always ran this release, though it advertised the older version in order to pin it.
         assert not any(process.lines_with("B runs an older") for process in cluster.all_processes)

@@ -14,7 +14,7 @@ from tests.chain.support import CLUSTER_CONFIG, ManualReplica, stored_state
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Snapshot
-from multipaxos.chain.messages import RELEASE
+from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.machines.charter import Member
 from multipaxos.runtime.node.operator_log import SLOW_SAVE_LOG_INTERVAL_SECONDS, OperatorLog
 
@@ -121,11 +121,11 @@ def test_a_slow_disk_does_not_flood_the_log(server: LoggingServer) -> None:
 
 def test_a_peer_that_goes_back_to_an_older_release_is_logged(server: LoggingServer) -> None:
     """The older release writes no operator log, so only its peers can report the downgrade."""
-    # RELEASE is the current protocol version.
-    for protocol in (RELEASE, 4, 4, RELEASE):
+    # CURRENT_RELEASE is the current protocol version.
+    for protocol in (CURRENT_RELEASE, 4, 4, CURRENT_RELEASE):
         server.log.report_peer_release("B", protocol)
 
     assert server.take_lines() == [
         "B runs an older release, with protocol 4",
-        f"B runs this release, with protocol {RELEASE}",
+        f"B runs this release, with protocol {CURRENT_RELEASE}",
     ]

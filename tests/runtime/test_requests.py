@@ -6,7 +6,7 @@ requests are queued, and slow ones run in a thread. ``Headroom`` takes the memor
 function that returns the memory in use. The commands of job queues, such as those on RQ's ``rq:``
 keys, may use a reserve beyond the state's size limit.
 
-``SHORTCUTS`` names the protocol's optimizations. A version is that of the state machine; without
+``NON_TEXTBOOK_GROUP`` names the protocol's optimizations. A version is that of the state machine; without
 the feature "upgrade" it stays fixed.
 """
 
@@ -21,7 +21,7 @@ from harness.virtual.cluster import Cluster
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen, DurableState, Outcome, RequestID
-from multipaxos.composition import SHORTCUTS
+from multipaxos.composition import NON_TEXTBOOK_GROUP
 from multipaxos.front_end.requests.ids import new_client_id
 from multipaxos.loop import worker_thread
 from multipaxos.machines.keyspace.cost import CostMeter
@@ -49,7 +49,7 @@ def start_server(
     version: int | None = None,
 ) -> tuple[ServerRequests, Clock]:
     """Start a cluster of one server, and return its request handler and its clock."""
-    disabled = ("upgrade", SHORTCUTS) if without_shortcuts else ("upgrade",)
+    disabled = ("upgrade", NON_TEXTBOOK_GROUP) if without_shortcuts else ("upgrade",)
     options = {"state": machine, "without": disabled}
     cluster = Cluster(uids="A", has_master=False, version=version, options=options)
     if state is not None:

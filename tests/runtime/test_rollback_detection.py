@@ -6,7 +6,7 @@ number of saves. At start-up a server probes its peers (WhereAreYou), whose repl
 counts that they have seen (``stamps``). If a peer knows of a save that the disk lacks, the server
 discards its state and rejoins as a new incarnation.
 
-Strategies are the protocol's mixins, and ``SHORTCUTS`` names those that only optimize. In a
+Strategies are the protocol's mixins, and ``NON_TEXTBOOK_GROUP`` names those that only optimize. In a
 simulated cluster, ``founded`` skips the bootstrap, ``weather`` sets the network's faults,
 ``equipment`` configures single servers, and ``charter`` is the membership. ``put_back`` restores a
 disk image, and ``cut_at_save`` crashes a server at its next save. ``Stage`` drives such a cluster
@@ -25,11 +25,11 @@ from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, Prepare, ProposalID
 from multipaxos.chain.links import Chosen, DurableState, Nothing, Snapshot
-from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.messages import CURRENT_RELEASE, Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.chain.strategy import Strategy
-from multipaxos.composition import SHORTCUTS, STRATEGIES, compose, strategy_names
+from multipaxos.composition import NON_TEXTBOOK_GROUP, STRATEGIES, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import CrashPoint, DiskImage
 from multipaxos.instruments.simulation.network import NONE
@@ -44,7 +44,7 @@ FOR_EACH_STRATEGY_SET = pytest.mark.parametrize(
     [
         STRATEGIES_WITHOUT_MASTER,
         STRATEGIES_WITH_MASTER,
-        strategy_names(master=True, without=[SHORTCUTS]),
+        strategy_names(master=True, without=[NON_TEXTBOOK_GROUP]),
     ],
     ids=["no master", "master", "plain"],
 )
@@ -322,7 +322,7 @@ def test_save_counts_go_only_to_a_peer_that_supports_them() -> None:
     messages = (
         Prepare(proposal_id=ProposalID(2, "A")),
         replace(probe_reply("07be"), stamps=(SAVE_COUNT,)),
-        WhereAreYou(birth="4f1c", release=RELEASE),
+        WhereAreYou(birth="4f1c", release=CURRENT_RELEASE),
     )
 
     def sends_save_counts() -> list[bool]:
@@ -332,7 +332,7 @@ def test_save_counts_go_only_to_a_peer_that_supports_them() -> None:
 
     results = [sends_save_counts()]
     older_release = 3
-    for release in (RELEASE, older_release):
+    for release in (CURRENT_RELEASE, older_release):
         server.receive(envelope_to_a(WhereAreYou(birth="07be", release=release)))
         results.append(sends_save_counts())
 

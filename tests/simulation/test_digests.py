@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.chain.messages import RELEASE
+from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.instruments.cli.simulated_storage import disk_factory
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.trace.file import format_line
@@ -27,7 +27,7 @@ After an intended change of the traces or of the random choices, run ``pytest --
 """
 
 CURRENT_VERSION_PATTERN = re.compile(
-    rf'(?<="release": ){RELEASE}\b|(?<="machine_version": ){RELEASE}\b'
+    rf'(?<="release": ){CURRENT_RELEASE}\b|(?<="machine_version": ){CURRENT_RELEASE}\b'
 )
 
 PLANS = tuple(

@@ -17,7 +17,7 @@ import pytest
 from tests.simulation.campaigns import all_runs
 
 from multipaxos.chain.settings import Settings
-from multipaxos.composition import INDISPENSABLE, strategy_names
+from multipaxos.composition import UNREMOVABLE_STRATEGIES, strategy_names
 from multipaxos.instruments.diagram.matching import match_messages
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.campaign import (
@@ -85,7 +85,7 @@ def test_servers_of_a_swarm_run_differ() -> None:
         for name in server.missing_strategies
     }
     # The fast path ("express") is dropped together with any strategy that it covers.
-    assert lacking == set(STRATEGIES) - {*INDISPENSABLE, *LIVENESS_STRATEGIES, "express"}
+    assert lacking == set(STRATEGIES) - {*UNREMOVABLE_STRATEGIES, *LIVENESS_STRATEGIES, "express"}
 
 
 def test_pipelining_does_not_change_which_other_strategies_are_omitted() -> None:

@@ -6,7 +6,7 @@ runs textbook Paxos (``speaks_plainly``) needs every acceptance in full.
 
 A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
 outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap, ``equipment``
-configures individual servers, and ``trusting()`` lists the lease holders. ``SHORTCUTS`` stands for
+configures individual servers, and ``trusting()`` lists the lease holders. ``NON_TEXTBOOK_GROUP`` stands for
 all optimizations of textbook Paxos. The "sync" strategy lets lagging servers catch up.
 """
 
@@ -23,14 +23,14 @@ from tests.strategies.support import chosen_link_number, message_counts
 from composable_paxos import Accept, Accepted, ProposalID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.settings import Settings
-from multipaxos.composition import SHORTCUTS, compose, strategy_names
+from multipaxos.composition import NON_TEXTBOOK_GROUP, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.speed.hooks import SpeedHooks
 
 OPTIMIZED_REPLICA = compose(strategy_names(master=True))
-TEXTBOOK_REPLICA = compose(strategy_names(master=False, without=(SHORTCUTS,)))
-TEXTBOOK_MASTER = compose(strategy_names(master=True, without=(SHORTCUTS,)))
+TEXTBOOK_REPLICA = compose(strategy_names(master=False, without=(NON_TEXTBOOK_GROUP,)))
+TEXTBOOK_MASTER = compose(strategy_names(master=True, without=(NON_TEXTBOOK_GROUP,)))
 X = link_with_updates(write_update("x"))
 B2 = ProposalID(2, "B")
 

@@ -5,7 +5,7 @@ The sample strategy ``Unhurried`` delays proposals until its timer ``LATER`` fir
 queues a message for the server itself, and ``become_stranger`` makes the server give up its vote.
 
 A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. ``SHORTCUTS`` stands for all optimizations of textbook Paxos.
+outbox with the resulting effects. ``NON_TEXTBOOK_GROUP`` stands for all optimizations of textbook Paxos.
 """
 
 import copy
@@ -19,7 +19,7 @@ from composable_paxos import Accept, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Nothing
 from multipaxos.chain.strategy import StrategyError
-from multipaxos.composition import SHORTCUTS, compose, strategy_names
+from multipaxos.composition import NON_TEXTBOOK_GROUP, compose, strategy_names
 
 
 def test_a_strategy_may_have_its_own_timers() -> None:
@@ -50,7 +50,9 @@ def test_a_timer_is_known_by_its_name() -> None:
 
 
 def test_take_later_delivers_a_message_in_the_same_event() -> None:
-    replica = ManualReplica(compose(strategy_names(master=False, without=[SHORTCUTS]))).replica
+    replica = ManualReplica(
+        compose(strategy_names(master=False, without=[NON_TEXTBOOK_GROUP]))
+    ).replica
 
     replica.take_later(Prepare(proposal_id=FIRST_PROPOSAL_OF_B))
 

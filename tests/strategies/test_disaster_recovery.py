@@ -7,7 +7,7 @@ the current time in microseconds. Servers of the old chain must halt when they l
 A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
 outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap and
 ``equipment`` configures individual servers. The charter is the replicated membership and settings,
-the founding is link 0, and a birth is a server's incarnation id. ``SHORTCUTS`` stands for all
+the founding is link 0, and a birth is a server's incarnation id. ``NON_TEXTBOOK_GROUP`` stands for all
 optimizations among the strategies, the mixins from which ``compose`` builds a replica's class.
 """
 
@@ -20,7 +20,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.chain.messages import IAmAt, OtherChain
 from multipaxos.chain.settings import Settings
-from multipaxos.composition import SHORTCUTS, compose, strategy_names
+from multipaxos.composition import NON_TEXTBOOK_GROUP, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 
@@ -104,7 +104,7 @@ def test_a_server_of_the_old_chain_halts_and_says_how_to_rejoin(
     assert "multipaxos members add B" in halt_reason
 
 
-@pytest.mark.parametrize("without", [(), (SHORTCUTS,)], ids=["usual", "plain"])
+@pytest.mark.parametrize("without", [(), (NON_TEXTBOOK_GROUP,)], ids=["usual", "plain"])
 def test_a_majority_that_returns_halts_and_keeps_its_state(without: tuple[str, ...]) -> None:
     """The old majority could decide links, and the writes that it acknowledged would be lost."""
     other_replica_class = compose(strategy_names(master=False, without=without))

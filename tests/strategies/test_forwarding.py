@@ -39,7 +39,7 @@ from tests.strategies.support import (
 from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import NewMaster, Snapshot, Unknown, Updates
-from multipaxos.chain.messages import RELEASE, Forward, IAmAt, Sync, WhereAreYou
+from multipaxos.chain.messages import CURRENT_RELEASE, Forward, IAmAt, Sync, WhereAreYou
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.strategies.forwarding import (
@@ -418,7 +418,7 @@ def test_relaying_ends_when_the_master_answers() -> None:
     direct = server.write("z", client="three")
 
     for relayed in (first, second):
-        position_request = WhereAreYou(birth="birth-of-A", release=RELEASE)
+        position_request = WhereAreYou(birth="birth-of-A", release=CURRENT_RELEASE)
         assert sent_messages(relayed, WhereAreYou) == [("B", position_request)]
         assert [uid for uid, _ in sent_messages(relayed, Forward)] == ["B", "C"]
     assert [uid for uid, _ in sent_messages(direct)] == ["B"]

@@ -6,7 +6,7 @@ its lease, and proposes a link that makes the successor master.
 
 In the simulator, ``founded`` skips the bootstrap, ``equipment`` configures individual servers, and
 ``trusting()`` lists the lease holders. The founding is link 0 and a birth is a server's incarnation
-id. ``SHORTCUTS`` stands for all optimizations of textbook Paxos.
+id. ``NON_TEXTBOOK_GROUP`` stands for all optimizations of textbook Paxos.
 """
 
 from dataclasses import replace
@@ -23,7 +23,7 @@ from tests.strategies.support import (
 from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.settings import Settings
-from multipaxos.composition import SHORTCUTS, compose, strategy_names
+from multipaxos.composition import NON_TEXTBOOK_GROUP, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.machines.charter import MULTIPAXOS
@@ -198,7 +198,7 @@ def test_a_master_that_stops_leaves_an_elected_successor(seed: int) -> None:
 @pytest.mark.parametrize("elects", [True, False], ids=["with masters", "without"])
 def test_a_textbook_server_can_be_the_successor(*, elects: bool) -> None:
     """A successor without elections proposes for the other servers until they elect a master."""
-    textbook_class = compose(strategy_names(master=elects, without=[SHORTCUTS]))
+    textbook_class = compose(strategy_names(master=elects, without=[NON_TEXTBOOK_GROUP]))
     cluster = SimulatedCluster(
         ("A", "B", "C"),
         seed=0,

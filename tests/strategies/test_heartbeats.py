@@ -10,7 +10,7 @@ outbox with the resulting effects. In the simulator, ``founded`` skips the boots
 the network model, and ``equipment`` configures individual servers. The charter is the replicated
 membership and settings ("rules"), the founding is link 0, a birth is a server's incarnation id, a
 bid is a proposal to become or stay master, and ``paxos.wish`` is the value that a server wants to
-propose. ``SHORTCUTS`` stands for all optimizations of textbook Paxos.
+propose. ``NON_TEXTBOOK_GROUP`` stands for all optimizations of textbook Paxos.
 """
 
 from dataclasses import replace
@@ -40,8 +40,16 @@ from tests.strategies.support import (
 from composable_paxos import LOWEST, Accept, Accepted, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.links import NewMaster, Nothing, Snapshot
-from multipaxos.chain.messages import RELEASE, CatchUp, Envelope, Forward, IAmAt, Sync, WhereAreYou
-from multipaxos.composition import SHORTCUTS, compose, strategy_names
+from multipaxos.chain.messages import (
+    CURRENT_RELEASE,
+    CatchUp,
+    Envelope,
+    Forward,
+    IAmAt,
+    Sync,
+    WhereAreYou,
+)
+from multipaxos.composition import NON_TEXTBOOK_GROUP, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network import NetworkModel, SimulatedNetwork
 from multipaxos.instruments.simulation.servers.server import ReplicaSpec
@@ -61,7 +69,7 @@ C2 = ProposalID(2, "C")
 RENEWAL_REQUEST = RenewLease(bid=LINK_ELECTING_B.bid, count=1, members_since=0)
 GRANT = LeaseRenewed(bid=LINK_ELECTING_B.bid, count=1)
 REFUSAL = replace(GRANT, is_granted=False)
-POSITION_REQUEST = WhereAreYou(birth="birth-of-B", release=RELEASE)
+POSITION_REQUEST = WhereAreYou(birth="birth-of-B", release=CURRENT_RELEASE)
 
 
 def restarted_follower() -> ManualReplica:
@@ -461,7 +469,7 @@ def test_a_settings_change_behind_a_write_costs_one_lease_link_and_no_election()
 
 
 @pytest.mark.no_coverage
-@pytest.mark.parametrize("without", [SHORTCUTS, "heartbeats"])
+@pytest.mark.parametrize("without", [NON_TEXTBOOK_GROUP, "heartbeats"])
 def test_a_server_without_heartbeats_gets_links_for_as_long_as_it_runs(without: str) -> None:
     cluster, uid = cluster_with_master()
     legacy_uid = other_uids(cluster, uid)[0]

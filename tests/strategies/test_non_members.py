@@ -5,7 +5,7 @@ The tests run with several sets of strategies (mixins that add protocol features
 checks the servers' internal state, and ``ask_where`` requests a peer's position.
 
 In the simulator, ``founded`` skips the bootstrap and ``trusting()`` lists the lease holders. The
-charter is the replicated membership and settings and the founding is link 0. ``SHORTCUTS`` stands
+charter is the replicated membership and settings and the founding is link 0. ``NON_TEXTBOOK_GROUP`` stands
 for all optimizations of textbook Paxos.
 """
 
@@ -25,10 +25,10 @@ from tests.strategies.support import (
 
 from multipaxos.chain.links import Code, Refused, Unknown
 from multipaxos.chain.messages import Forward
-from multipaxos.composition import SHORTCUTS, strategy_names
+from multipaxos.composition import NON_TEXTBOOK_GROUP, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
-TEXTBOOK = strategy_names(master=False, without=[SHORTCUTS])
+TEXTBOOK = strategy_names(master=False, without=[NON_TEXTBOOK_GROUP])
 
 for_all_strategy_sets = pytest.mark.parametrize(
     "strategies",

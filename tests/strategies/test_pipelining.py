@@ -13,7 +13,7 @@ which is called a recovery.
 
 A ``founded`` cluster starts already bootstrapped. ``weather`` is the simulated network's model.
 ``equipment`` gives single servers their own class and settings. ``hurry`` fires a timer early.
-``SHORTCUTS`` stands for all strategies that are only optimizations.
+``NON_TEXTBOOK_GROUP`` stands for all strategies that are only optimizations.
 """
 
 from collections import Counter
@@ -47,7 +47,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen, EarlyVote, Link, NewMaster, Nothing, Snapshot
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.settings import Settings
-from multipaxos.composition import SHORTCUTS, compose, strategy_names
+from multipaxos.composition import NON_TEXTBOOK_GROUP, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network import ROUGH, NetworkModel
 from multipaxos.instruments.simulation.servers.calls import ClientCall
@@ -462,7 +462,7 @@ def test_a_sort_waits_for_the_keys_that_it_does_not_name() -> None:
 @pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "strategies",
-    [strategy_names(master=True, without=(name,)) for name in ("pipelining", SHORTCUTS)],
+    [strategy_names(master=True, without=(name,)) for name in ("pipelining", NON_TEXTBOOK_GROUP)],
     ids=["fast", "plain"],
 )
 def test_a_server_without_the_strategy_stays_a_full_member(strategies: tuple[str, ...]) -> None:

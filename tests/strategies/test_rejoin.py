@@ -56,7 +56,7 @@ from multipaxos.chain.links import (
     Update,
 )
 from multipaxos.chain.messages import (
-    RELEASE,
+    CURRENT_RELEASE,
     CatchUp,
     Forward,
     IAmAt,
@@ -107,7 +107,7 @@ def receive_position(
     at: int = 0,
     founding: Founding | None = None,
     asked_in: str | None = None,
-    release: int = RELEASE,
+    release: int = CURRENT_RELEASE,
 ) -> Outbox:
     """Deliver *sender*'s position, by default as a reply to the server's current incarnation."""
     message = IAmAt(
@@ -132,7 +132,7 @@ def wait_reasons(outbox: Outbox) -> list[str]:
 
 def test_a_server_without_state_asks_all_others_and_asks_again() -> None:
     server = ManualReplica(Rejoining, empty_disk=True)
-    position_request = WhereAreYou(birth=server.replica.birth, release=RELEASE)
+    position_request = WhereAreYou(birth=server.replica.birth, release=CURRENT_RELEASE)
 
     for outbox in (server.start(), server.timeout(Timer.REJOIN)):
         assert sent_messages(outbox) == [("B", position_request), ("C", position_request)]
@@ -149,7 +149,7 @@ def test_a_member_sends_no_position_requests() -> None:
 def test_i_am_at_reports_the_whole_position() -> None:
     server = ManualReplica(Rejoining, state=stored_state(instance=7))
 
-    outbox = server.receive(WhereAreYou(birth="life-of-B", release=RELEASE))
+    outbox = server.receive(WhereAreYou(birth="life-of-B", release=CURRENT_RELEASE))
 
     answer = IAmAt(
         asked_in="life-of-B",
@@ -158,7 +158,7 @@ def test_i_am_at_reports_the_whole_position() -> None:
         may_have_voted_on=7,
         founders=(),
         founding=LINK_0_WITHOUT_SETTINGS,
-        release=RELEASE,
+        release=CURRENT_RELEASE,
         clock=0.0,
     )
     assert sent_messages(outbox) == [("B", answer)]
@@ -225,7 +225,7 @@ def test_all_servers_bootstrap_a_chain() -> None:
         "C": "birth-of-C",
     }
     assert founding.rules == Rules(
-        sessions_max=server.settings.sessions_max, machine_version=RELEASE, quota_mib=2048
+        sessions_max=server.settings.sessions_max, machine_version=CURRENT_RELEASE, quota_mib=2048
     )
     assert founding.machine_kind == "register"
     assert len(founding.chain_id) == 16
@@ -484,7 +484,7 @@ def test_a_server_without_state_joins_no_chain_that_nobody_has_told_it_of() -> N
 
     assert server.replica.founding is None
     assert sent_messages(outbox) == [
-        ("B", WhereAreYou(birth=server.replica.birth, release=RELEASE))
+        ("B", WhereAreYou(birth=server.replica.birth, release=CURRENT_RELEASE))
     ]
 
 
@@ -592,7 +592,9 @@ def test_an_old_chain_stores_its_membership_once_all_are_upgraded() -> None:
     )
 
 
-@pytest.mark.parametrize("release, master", [(0, None), (RELEASE, "B")], ids=["older", "master"])
+@pytest.mark.parametrize(
+    "release, master", [(0, None), (CURRENT_RELEASE, "B")], ids=["older", "master"]
+)
 def test_the_upgrade_waits_for_older_servers_and_for_the_master(
     release: int, master: str | None
 ) -> None:

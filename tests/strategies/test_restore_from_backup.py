@@ -31,7 +31,7 @@ from composable_paxos import PeerID, Prepare, ProposalID
 from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Backup, Snapshot
-from multipaxos.chain.messages import RELEASE, IAmAt
+from multipaxos.chain.messages import CURRENT_RELEASE, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
@@ -213,11 +213,13 @@ def test_a_restore_waits_for_servers_of_an_older_version() -> None:
     """An older server would take link 0 for the start of an empty chain."""
     server = server_with_backup()
     server.timeout(Timer.GRACE)
-    receive_no_chain_report(server, "B", release=RELEASE)
+    receive_no_chain_report(server, "B", release=CURRENT_RELEASE)
 
-    outbox = receive_no_chain_report(server, "C", release=RELEASE - 1)
+    outbox = receive_no_chain_report(server, "C", release=CURRENT_RELEASE - 1)
 
     assert [event.text for event in events(outbox, EventKind.WAITING)] == [
         "cannot start a chain with servers of an older version: C"
     ]
-    assert sent_messages(receive_no_chain_report(server, "C", release=RELEASE), Prepare) != []
+    assert (
+        sent_messages(receive_no_chain_report(server, "C", release=CURRENT_RELEASE), Prepare) != []
+    )

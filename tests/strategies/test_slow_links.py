@@ -3,7 +3,7 @@ While a slow link is applied in a background thread, the master keeps its lease 
 
 A ``founded`` cluster starts already bootstrapped. ``weather`` is the simulated network's model.
 ``trusting()`` lists the servers that believe they hold the master's lease. Strategies are the
-replica's mixins; "heartbeats" renews the lease without a link. ``SHORTCUTS`` stands for all
+replica's mixins; "heartbeats" renews the lease without a link. ``NON_TEXTBOOK_GROUP`` stands for all
 strategies that are only optimizations. ``CatchUp`` and ``Decided`` send a lagging server a snapshot
 or links.
 """
@@ -21,7 +21,7 @@ from tests.strategies.support import other_uids
 from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.links import Snapshot, Update
 from multipaxos.chain.messages import CatchUp, Decided, Envelope
-from multipaxos.composition import SHORTCUTS, strategy_names
+from multipaxos.composition import NON_TEXTBOOK_GROUP, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.slow_apply import SimulatedApplyThread
 from multipaxos.instruments.simulation.network import NetworkModel
@@ -134,7 +134,7 @@ def test_a_master_that_has_promised_a_competitor_regains_no_lease() -> None:
     assert (replica.paxos.state.promised_id.number, cluster.trusting()) == (5, [])
 
 
-@pytest.mark.parametrize("without", ["heartbeats", SHORTCUTS])
+@pytest.mark.parametrize("without", ["heartbeats", NON_TEXTBOOK_GROUP])
 def test_a_master_that_renews_by_links_is_not_deposed(without: str) -> None:
     """The lease expires, but the followers know of the slow link and wait for a renewal."""
     slow = SlowApplyCluster(5, 4, 4, without=(without,))

@@ -12,7 +12,7 @@ which changes when a server loses its disk. ``go_on_alone`` forces a new one-mem
 is called a recovery.
 
 ``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. ``SHORTCUTS`` stands for all
+and timers that it caused. An ``instance`` is a link's number. ``NON_TEXTBOOK_GROUP`` stands for all
 strategies that are only optimizations. A ``founded`` cluster starts already bootstrapped.
 """
 
@@ -31,11 +31,11 @@ from tests.strategies.support import STRATEGIES_WITH_MASTER, STRATEGIES_WITHOUT_
 
 from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.links import Founding, Snapshot
-from multipaxos.chain.messages import RELEASE, IAmAt, Sync, WhereAreYou
-from multipaxos.composition import SHORTCUTS, compose, strategy_names
+from multipaxos.chain.messages import CURRENT_RELEASE, IAmAt, Sync, WhereAreYou
+from multipaxos.composition import NON_TEXTBOOK_GROUP, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
-TEXTBOOK = strategy_names(master=False, without=[SHORTCUTS])
+TEXTBOOK = strategy_names(master=False, without=[NON_TEXTBOOK_GROUP])
 EARLIER_LINK_0 = replace(LINK_0_WITHOUT_SETTINGS, chain_id="earlier")
 
 
@@ -170,7 +170,7 @@ def test_after_a_recovery_the_predecessor_halts_and_not_the_successor() -> None:
 def test_unknown_peer_is_probed_until_it_has_answered() -> None:
     """Two servers that do not know each other must not exchange probes forever."""
     server = member_of_chain()
-    position_request = WhereAreYou(birth="birth-of-D", release=RELEASE)
+    position_request = WhereAreYou(birth="birth-of-D", release=CURRENT_RELEASE)
 
     first = server.receive(position_request, sender="D", chain_id="earlier")
     receive_report_from_d(server, "DEF")

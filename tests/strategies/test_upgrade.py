@@ -1,7 +1,7 @@
 """
 A chain switches to the newest state machine version and a quota once all members support them.
 
-Each server reports its release number; ``RELEASE`` is the current number. ``IAmAt`` reports a
+Each server reports its release number; ``CURRENT_RELEASE`` is the current number. ``IAmAt`` reports a
 peer's position: ``asked_in`` is the requester's incarnation, and ``newborn`` means that the peer
 has no state. ``holds_version`` pins the chain's version. The charter holds the members and the
 replicated settings (``rules``). ``Founding`` is link 0, which bootstraps a chain with its initial
@@ -22,7 +22,7 @@ from tests.chain.test_versions import CounterByTen
 
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Founding, Snapshot
-from multipaxos.chain.messages import RELEASE, IAmAt, WhereAreYou
+from multipaxos.chain.messages import CURRENT_RELEASE, IAmAt, WhereAreYou
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names
 from multipaxos.machines.charter import Charter, Member, Rules, apply_charter_command, quota_mib_of
@@ -64,7 +64,7 @@ def receive_releases(
 
 def reported_release(server: ManualReplica, chain_id: str) -> int:
     """Return the release that the server reports to a peer in the chain *chain_id*."""
-    position_request = WhereAreYou(birth="b", release=RELEASE)
+    position_request = WhereAreYou(birth="b", release=CURRENT_RELEASE)
     (reply,) = server.receive(position_request, sender="B", chain_id=chain_id).send
     assert isinstance(reply.message, IAmAt)
     return reply.message.release
@@ -107,13 +107,13 @@ def test_a_chain_of_the_second_release_gets_the_new_machine_and_a_quota() -> Non
     server = member()
 
     for _ in range(2):
-        receive_releases(server, B=RELEASE, C=RELEASE)
+        receive_releases(server, B=CURRENT_RELEASE, C=CURRENT_RELEASE)
         server.decide(server.replica.paxos.wish)
-    receive_releases(server, B=RELEASE, C=RELEASE)
+    receive_releases(server, B=CURRENT_RELEASE, C=CURRENT_RELEASE)
 
     assert server.replica.snapshot.charter == replace(
         VERSION_2_CONFIG,
-        rules=replace(VERSION_2_SETTINGS, machine_version=RELEASE, quota_mib=2048),
+        rules=replace(VERSION_2_SETTINGS, machine_version=CURRENT_RELEASE, quota_mib=2048),
         since=8,
     )
     assert server.replica.paxos.wish is None
@@ -125,19 +125,19 @@ def test_a_chain_moves_only_as_far_as_its_oldest_member_can_follow() -> None:
     server = member()
     versions = []
 
-    for release in (3, 3, 4, RELEASE):
-        receive_releases(server, B=RELEASE, C=release)
+    for release in (3, 3, 4, CURRENT_RELEASE):
+        receive_releases(server, B=CURRENT_RELEASE, C=release)
         if server.replica.paxos.wish is not None:
             server.decide(server.replica.paxos.wish)
         versions.append(server.replica.machine.version)
 
-    assert versions == [3, 3, 3, RELEASE]
+    assert versions == [3, 3, 3, CURRENT_RELEASE]
 
 
 def test_one_older_member_holds_the_upgrade_back() -> None:
     server = member()
 
-    receive_releases(server, B=RELEASE, C=2)
+    receive_releases(server, B=CURRENT_RELEASE, C=2)
 
     assert server.replica.paxos.wish is None
 
@@ -146,19 +146,21 @@ def test_a_server_that_pins_the_version_proposes_no_switch() -> None:
     server = member()
     server.replica.holds_version = True
 
-    receive_releases(server, B=RELEASE, C=RELEASE)
+    receive_releases(server, B=CURRENT_RELEASE, C=CURRENT_RELEASE)
     assert server.replica.paxos.wish is None
 
     server = member(
-        replace(VERSION_2_CONFIG, rules=replace(VERSION_2_SETTINGS, machine_version=RELEASE))
+        replace(
+            VERSION_2_CONFIG, rules=replace(VERSION_2_SETTINGS, machine_version=CURRENT_RELEASE)
+        )
     )
     server.replica.holds_version = True
-    receive_releases(server, B=RELEASE, C=RELEASE)
+    receive_releases(server, B=CURRENT_RELEASE, C=CURRENT_RELEASE)
     server.decide(server.replica.paxos.wish)
     assert quota_mib_of(server.replica.snapshot.charter) == 2048
 
 
-@pytest.mark.parametrize("is_pinned, release", [(True, 3), (False, RELEASE)])
+@pytest.mark.parametrize("is_pinned, release", [(True, 3), (False, CURRENT_RELEASE)])
 def test_one_server_can_pin_the_version_for_all(is_pinned: bool, release: int) -> None:
     """The server reports only the release that the chain needs, so its peers wait for it."""
     config = replace(VERSION_2_CONFIG, rules=replace(VERSION_2_SETTINGS, machine_version=3))
@@ -175,16 +177,16 @@ def test_a_server_that_lost_its_disk_still_pins_the_version() -> None:
     server.replica.holds_version = True
 
     assert reported_release(server, LINK_0_WITHOUT_SETTINGS.chain_id) == 2
-    assert reported_release(server, "") == RELEASE
+    assert reported_release(server, "") == CURRENT_RELEASE
 
 
 def test_an_old_report_does_not_count() -> None:
     """The peer may have been downgraded since its report."""
     server = member()
-    receive_releases(server, B=RELEASE, C=2)
+    receive_releases(server, B=CURRENT_RELEASE, C=2)
 
     server.timeout(Timer.UPGRADE)
-    receive_releases(server, C=RELEASE)
+    receive_releases(server, C=CURRENT_RELEASE)
 
     assert server.replica.paxos.wish is None
 
@@ -193,13 +195,14 @@ def test_a_pending_member_holds_the_upgrade_back() -> None:
     """The release of a member that has not joined yet is unknown."""
     server = member(replace(VERSION_2_CONFIG, members=(*VERSION_2_CONFIG.members, Member(uid="D"))))
 
-    receive_releases(server, B=RELEASE, C=RELEASE)
+    receive_releases(server, B=CURRENT_RELEASE, C=CURRENT_RELEASE)
 
     assert server.replica.paxos.wish is None
 
 
 @pytest.mark.parametrize(
-    "release, version, quota_mib", [(2, 2, 0), (3, 3, 2048), (4, 4, 2048), (RELEASE, RELEASE, 2048)]
+    "release, version, quota_mib",
+    [(2, 2, 0), (3, 3, 2048), (4, 4, 2048), (CURRENT_RELEASE, CURRENT_RELEASE, 2048)],
 )
 def test_a_new_chain_has_the_settings_that_all_initial_members_support(
     release: int, version: int, quota_mib: int
@@ -208,7 +211,7 @@ def test_a_new_chain_has_the_settings_that_all_initial_members_support(
     server.start()
     server.timeout(Timer.GRACE)  # Ends the wait for an existing cluster to make contact.
 
-    receive_releases(server, None, B=RELEASE, C=release)
+    receive_releases(server, None, B=CURRENT_RELEASE, C=release)
 
     rules = server.replica.paxos.wish.rules
     assert (rules.machine_version, rules.quota_mib) == (version, quota_mib)
@@ -238,6 +241,6 @@ def test_a_custom_machine_never_switches_versions_automatically() -> None:
     )
     server.start()
 
-    receive_releases(server, B=RELEASE, C=RELEASE)
+    receive_releases(server, B=CURRENT_RELEASE, C=CURRENT_RELEASE)
 
     assert (server.replica.machine.version, server.replica.paxos.wish) == (1, None)

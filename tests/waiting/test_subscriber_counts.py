@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from harness.virtual.cluster import Cluster
 
-from multipaxos.chain.messages import RELEASE, Envelope
+from multipaxos.chain.messages import CURRENT_RELEASE, Envelope
 from multipaxos.runtime.codec.notices import Subscribers
 from multipaxos.runtime.serving import cluster_subscribers
 
@@ -131,8 +131,8 @@ def test_a_truncated_report_keeps_the_oldest_channels(
 def test_nothing_is_reported_before_the_upgrade_is_finished(
     cluster: Cluster, reports: list[Envelope], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Peer protocol versions below NOTICES_RELEASE reject the report. RELEASE is our version."""
-    monkeypatch.setattr("multipaxos.runtime.server.NOTICES_RELEASE", RELEASE + 1)
+    """Peer protocol versions below NOTICES_RELEASE reject the report. CURRENT_RELEASE is our version."""
+    monkeypatch.setattr("multipaxos.runtime.server.NOTICES_RELEASE", CURRENT_RELEASE + 1)
 
     cluster.connect("A", "SUBSCRIBE news")
     cluster.run(2)

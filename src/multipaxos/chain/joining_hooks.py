@@ -14,8 +14,8 @@ from multipaxos.chain.links import Backup, Founders, Founding, Link, Unknown
 from multipaxos.chain.messages import (
     CHARTER_RELEASE,
     CLOCK_RELEASE,
+    CURRENT_RELEASE,
     QUOTA_RELEASE,
-    RELEASE,
     Envelope,
     IAmAt,
     OtherChain,
@@ -54,7 +54,7 @@ class JoiningHooks(RequestQueue):
 
     def ask_where(self, uid: PeerID) -> None:
         """Request the position of *uid* in the chain."""
-        self.send(uid, WhereAreYou(birth=self.birth, release=RELEASE, asked_at=self.now))
+        self.send(uid, WhereAreYou(birth=self.birth, release=CURRENT_RELEASE, asked_at=self.now))
 
     def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
         """Handle a position request, whose sender may not have a chain yet."""
@@ -74,7 +74,7 @@ class JoiningHooks(RequestQueue):
         upgrade waits for the oldest member, so one such server is enough to block it.
         """
         if not (self.holds_version and chain_id and self.newest_machine.is_built_in):
-            return RELEASE
+            return CURRENT_RELEASE
         # CLOCK_RELEASE is the first release in which a position report has the sender's clock.
         return max(CLOCK_RELEASE, version_of_machine(self.snapshot.charter))
 
@@ -113,7 +113,9 @@ class JoiningHooks(RequestQueue):
         machine = self.newest_machine
         sessions_max = self.settings.sessions_max
         releases = [position.release for position in self.whereabouts.values()]
-        release = min(releases, default=RELEASE) if self.founding is None else CHARTER_RELEASE
+        release = (
+            min(releases, default=CURRENT_RELEASE) if self.founding is None else CHARTER_RELEASE
+        )
         if machine.is_built_in:
             version = self.version_known_in(release)
         else:

@@ -20,7 +20,7 @@ from multipaxos.chain.message_fields import Limits, Natural
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
-RELEASE = NEWEST_VERSION
+CURRENT_RELEASE = NEWEST_VERSION
 """
 The protocol release that servers announce to each other.
 

@@ -225,7 +225,7 @@ class KeyedMachine(StateMachine):
         cls.earlier = previous
 
     @property
-    def own_keyed(self) -> Self | None:
+    def built_in_machine(self) -> Self | None:
         """The machine itself if it is built in; None for a user's subclass of one."""
         return self if self.is_from_this_package else None
 

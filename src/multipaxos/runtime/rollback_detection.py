@@ -30,7 +30,7 @@ from typing import TypeAlias
 from composable_paxos import PeerID
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import DurableState
-from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.messages import CURRENT_RELEASE, Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
 
@@ -167,7 +167,7 @@ class RollbackDetector:
         Record *now* as the time at which the peer was last probed.
         """
         self._probed_at[uid] = now
-        probe = WhereAreYou(birth=self._replica.birth, release=RELEASE, asked_at=now)
+        probe = WhereAreYou(birth=self._replica.birth, release=CURRENT_RELEASE, asked_at=now)
         return self._replica.envelope_to(uid, probe)
 
     def _proves_rollback(self, count: SaveCount) -> bool:

@@ -23,7 +23,7 @@ from multipaxos.chain.messages import (
     BACKUP_RELEASE,
     CHARTER_RELEASE,
     CLOCK_RELEASE,
-    RELEASE,
+    CURRENT_RELEASE,
     VOTERS_RELEASE,
     CatchUp,
     Envelope,
@@ -250,7 +250,7 @@ class Rejoining(BaseReplicatedValue):
         release_min = CHARTER_RELEASE
         if self.backup is not None:
             # A backup is converted to the newest state machine version, unless a version is pinned.
-            release_min = self.backup.pinned_version or RELEASE
+            release_min = self.backup.pinned_version or CURRENT_RELEASE
         return [uid for uid, position in self.whereabouts.items() if position.release < release_min]
 
     def _foundings_by_peer(self) -> dict[PeerID, Founding]:

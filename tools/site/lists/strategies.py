@@ -17,11 +17,11 @@ from tools.site.lists.markdown import (
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.messages import CORE_MESSAGES
 from multipaxos.composition import (
-    INDISPENSABLE,
     MASTER_ONLY_STRATEGIES,
     OPT_IN,
     STRATEGIES,
     TIMERS,
+    UNREMOVABLE_STRATEGIES,
     messages_of,
     strategy_names,
     timers_of,
@@ -72,7 +72,7 @@ def strategies() -> str:
 def _when_enabled(name: str) -> str:
     if name in OPT_IN:
         return "on request"
-    if name in INDISPENSABLE:
+    if name in UNREMOVABLE_STRATEGIES:
         return "always"
     return "with a master" if name in MASTER_ONLY_STRATEGIES else "by default"
 

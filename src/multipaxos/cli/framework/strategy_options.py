@@ -1,7 +1,7 @@
 """
 ``--with``, ``--without`` and ``--plain``: choose the strategies of the servers.
 
-A strategy is a mixin that adds one feature to the protocol. ``SHORTCUTS`` is the name of the group
+A strategy is a mixin that adds one feature to the protocol. ``NON_TEXTBOOK_GROUP`` is the name of the group
 that ``--plain`` leaves out: optimizations, leadership transfer, forced recovery after quorum loss,
 upgrades, and the check that the servers' states have not diverged.
 """
@@ -16,11 +16,11 @@ from multipaxos.chain.strategy import StrategyError
 from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.framework.parameters import F, allow_import_from_cwd, quote_truncated
 from multipaxos.composition import (
-    INDISPENSABLE,
+    NON_TEXTBOOK_GROUP,
     OPT_IN,
     REMOVED_STRATEGIES,
-    SHORTCUTS,
     STRATEGIES,
+    UNREMOVABLE_STRATEGIES,
     UnknownStrategyError,
     check_strategies_start,
     strategy_names,
@@ -36,8 +36,8 @@ def _store_plain_flag(ctx: click.Context, _option: click.Parameter, is_plain: bo
 def _apply_plain_flag(
     ctx: click.Context, _option: click.Parameter, names: Sequence[str]
 ) -> Sequence[str]:
-    """Return the *names* given to ``--without``, plus ``SHORTCUTS`` if ``--plain`` is given."""
-    return (*names, SHORTCUTS) if ctx.meta.get("plain") else names
+    """Return the *names* given to ``--without``, plus ``NON_TEXTBOOK_GROUP`` if ``--plain`` is given."""
+    return (*names, NON_TEXTBOOK_GROUP) if ctx.meta.get("plain") else names
 
 
 def strategy_options(command: F) -> F:
@@ -82,8 +82,8 @@ def check_strategies(
     """
     for name in without:
         # The names of strategies that only earlier releases had are accepted, and have no effect.
-        if name not in (*STRATEGIES, *REMOVED_STRATEGIES, SHORTCUTS):
-            not_removable = (*INDISPENSABLE, *OPT_IN)
+        if name not in (*STRATEGIES, *REMOVED_STRATEGIES, NON_TEXTBOOK_GROUP):
+            not_removable = (*UNREMOVABLE_STRATEGIES, *OPT_IN)
             removable = ", ".join(
                 strategy for strategy in STRATEGIES if strategy not in not_removable
             )

@@ -287,7 +287,7 @@ def _key_specs(name: str, config: CommandConfig) -> dict[str, CommandInfo]:
     """
     form = config.machine.forms.get(name)
     # Only the built-in key-value machines set this attribute.
-    uses_built_in_commands = getattr(config.machine, "own_keyed", None)
+    uses_built_in_commands = getattr(config.machine, "built_in_machine", None)
     if form is None or name in COMMAND_TABLE:
         usages = [entry.form.usage for entry in COMMAND_TABLE[name].values()]
     elif name in COMMANDS and (uses_built_in_commands or form is COMMANDS[name].form):

@@ -34,7 +34,7 @@ from multipaxos.cli.framework.strategy_options import (
     reporting_strategy_errors,
     strategy_options,
 )
-from multipaxos.composition import SHORTCUTS
+from multipaxos.composition import NON_TEXTBOOK_GROUP
 from multipaxos.instruments.bugs import Bug
 from multipaxos.instruments.bugs.beginners import BEGINNER_DEMOS
 from multipaxos.instruments.cli.options import bug_option, check_safe_to_overwrite, require_bug
@@ -183,7 +183,7 @@ def _strategy_choices(
         return {}
     if extra:
         option = "--with"
-    elif SHORTCUTS in without:  # --plain removes this group of optimizations.
+    elif NON_TEXTBOOK_GROUP in without:  # --plain removes this group of optimizations.
         option = "--plain"
     else:
         option = "--without"

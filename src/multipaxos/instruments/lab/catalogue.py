@@ -3,7 +3,12 @@
 from collections.abc import Mapping
 from typing import Any
 
-from multipaxos.composition import INDISPENSABLE, MASTER_ONLY_STRATEGIES, OPT_IN, STRATEGIES
+from multipaxos.composition import (
+    MASTER_ONLY_STRATEGIES,
+    OPT_IN,
+    STRATEGIES,
+    UNREMOVABLE_STRATEGIES,
+)
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.invariants.names import INVARIANT_NAMES
 from multipaxos.instruments.simulation.nemesis.fault_plan import FAULT_LEVELS
@@ -38,7 +43,7 @@ def _strategy_to_json(name: str) -> Mapping[str, object]:
     return {
         "name": name,
         "says": docstring.splitlines()[0],
-        "removable": not is_opt_in and name not in INDISPENSABLE,
+        "removable": not is_opt_in and name not in UNREMOVABLE_STRATEGIES,
         "master_only": name in MASTER_ONLY_STRATEGIES,
         "on_request": is_opt_in,
     }

@@ -79,8 +79,8 @@ def apply_within_quota(
             return outcome
         failure = over_quota_failure(quota_mib)
     except Exception as error:
-        # own_keyed is the underlying built-in machine. A user's machine has none.
-        if getattr(machine, "own_keyed", None) is None:
+        # built_in_machine is the underlying built-in machine. A user's machine has none.
+        if getattr(machine, "built_in_machine", None) is None:
             raise  # The wrapper in guard.py handles the errors of a user's machine.
         failure = report_deterministic_bug(error)
     steps = machine.steps(command)  # The commands of a pipeline, or else just this command.
@@ -162,7 +162,7 @@ def _apply_ignoring_quota(
     If *command* holds a script's writes, the caller may pass the script's Keyspace as
     *script_keyspace*. The writes are already in that Keyspace, so they are not run again.
     """
-    built_in: KeyedMachine | None = getattr(machine, "own_keyed", None)
+    built_in: KeyedMachine | None = getattr(machine, "built_in_machine", None)
     state = before.state
     # apply_safely() handles two cases: a user's machine, and an invalid command in versions 1 to 3
     # of a built-in machine. Later versions need no check here: they validate a command as it runs.

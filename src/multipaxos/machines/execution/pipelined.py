@@ -87,7 +87,9 @@ class PipelinedMachine(StateMachine):
         self.machine = machine
         for name in _COPIED_ATTRIBUTES:
             setattr(self, name, getattr(machine, name))
-        self.own_keyed = machine.own_keyed if isinstance(machine, KeyedMachine) else None
+        self.built_in_machine = (
+            machine.built_in_machine if isinstance(machine, KeyedMachine) else None
+        )
         """The wrapped machine if it is built in; None for a user's machine."""
         if supports_transactions(machine):
             self._pipeline_names = PIPELINE_NAMES

@@ -21,7 +21,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen, DecidedLink, Link, NewMaster, Update, Updates
 from multipaxos.chain.messages import ChainMessage, Envelope, Forward, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.composition import SHORTCUTS, custom_messages
+from multipaxos.composition import NON_TEXTBOOK_GROUP, custom_messages
 from multipaxos.configuration.advice import add_options_to_commands, lost_quorum_advice
 from multipaxos.configuration.cluster_key import fingerprints_of
 from multipaxos.configuration.config import Address
@@ -135,7 +135,9 @@ class Node:
         # For each peer, the id of its chain and the link number in its first message.
         self.first_peer_positions: dict[str, PeerPosition] = {}
         self.warn = warn
-        self.is_unoptimized = SHORTCUTS in options.without  # As with --plain: no optimizations.
+        self.is_unoptimized = (
+            NON_TEXTBOOK_GROUP in options.without
+        )  # As with --plain: no optimizations.
         self._saves_seen = storage.saves
         self._saved_at = clock.seconds()
         self.replica = replica

@@ -13,7 +13,7 @@ from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from math import inf
 
-from multipaxos.chain.messages import RELEASE
+from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.successor_chains import predecessor_of
 from multipaxos.machines.charter import Charter
@@ -158,14 +158,14 @@ class OperatorLog:
         """
         Log a message if the peer *uid* has switched to another software release.
 
-        The release is inferred from *protocol*, the peer's protocol version; ours is RELEASE. Old
+        The release is inferred from *protocol*, the peer's protocol version; ours is CURRENT_RELEASE. Old
         releases do not log their own start, so this message may be the only record of the change.
         """
-        if protocol != self._releases.get(uid, RELEASE):
+        if protocol != self._releases.get(uid, CURRENT_RELEASE):
             self._releases[uid] = protocol
-            if protocol < RELEASE:
+            if protocol < CURRENT_RELEASE:
                 relative_age = "an older"
-            elif protocol > RELEASE:
+            elif protocol > CURRENT_RELEASE:
                 relative_age = "a newer"
             else:
                 relative_age = "this"

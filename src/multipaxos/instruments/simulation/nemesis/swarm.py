@@ -19,9 +19,9 @@ from composable_paxos import PeerID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import (
-    INDISPENSABLE,
     MASTER_ONLY_STRATEGIES,
     NON_TEXTBOOK_STRATEGIES,
+    UNREMOVABLE_STRATEGIES,
     dependencies_of,
     remaining_strategies,
     with_quorums,
@@ -420,7 +420,9 @@ def _random_missing_strategies(
     # Do not pick the strategy "express". It is a fast path that needs all the other strategies, so
     # it is dropped automatically when one of them is missing.
     strategies = [name for name in strategies if name != "express"]
-    optional = [name for name in strategies if name not in (*INDISPENSABLE, *LIVENESS_STRATEGIES)]
+    optional = [
+        name for name in strategies if name not in (*UNREMOVABLE_STRATEGIES, *LIVENESS_STRATEGIES)
+    ]
     missing = {name for name in optional if source.happens(name, probability)}
     if is_unoptimized:
         missing.update(
