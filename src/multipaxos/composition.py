@@ -255,8 +255,9 @@ def strategy_names(
     """
     Return the strategies of a server, outermost first.
 
-    *master* adds the strategies that elect and use a master. *without* removes strategies, or all
-    :data:`NON_TEXTBOOK_GROUP`. *extra* adds strategies and their dependencies. Raises UnknownStrategyError.
+    *master* adds the strategies that elect and use a master. *without* removes strategies, and may
+    name :data:`NON_TEXTBOOK_GROUP`. *extra* adds strategies and their dependencies. Raises
+    UnknownStrategyError.
     """
     if NON_TEXTBOOK_GROUP in without:
         expanded = (*without, *NON_TEXTBOOK_STRATEGIES)

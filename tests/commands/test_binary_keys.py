@@ -6,9 +6,9 @@ UTF-8 (``escapes.text_of``). Later versions store binary values as base64 behind
 (``value_from_bytes``), and also keys that begin with that prefix (``text_of``). A stored value may
 be a tuple with an expiry time, or with the lease key to which it is ``ATTACHED``.
 
-A cluster switches to the newest version, ``CURRENT_RELEASE``, once no member is cut off. The version is a
-replicated setting (the ``Rules`` in the ``Charter``). ``REQUEST_PATHS`` are the ways to send
-commands, such as a pipeline or a transaction.
+A cluster switches to the newest version, ``CURRENT_RELEASE``, once no member is cut off. The
+version is a replicated setting (the ``Rules`` in the ``Charter``). ``REQUEST_PATHS`` are the ways
+to send commands, such as a pipeline or a transaction.
 """
 
 from json import loads

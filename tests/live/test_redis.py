@@ -266,7 +266,7 @@ def test_redis_py_keeps_any_bytes(register_cluster: LiveCluster) -> None:
 
 
 def test_databases_are_isolated(dictionary_cluster: LiveCluster) -> None:
-    """The loop makes the connections busy enough to be handed to the I/O worker process."""
+    """The loop makes the connections busy enough to be handed to the I/O worker."""
     with (
         redis_client(dictionary_cluster, "A", db=1) as cache,
         redis_client(dictionary_cluster, "B", db=2) as queue,

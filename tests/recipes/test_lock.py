@@ -1,7 +1,7 @@
 """
 Tests of the client library's distributed locks, which have leases and fencing tokens.
 
-On release, the holder hands the lock directly to the next waiter (named "heir" here). ``on_doubt``
+On release, the holder hands the lock directly to the next waiter. ``on_doubt``
 reports whether renewals are going unanswered. A *legacy* holder uses an older library, whose lock
 record has a renewal counter instead of a TTL.
 
@@ -414,7 +414,7 @@ def test_reacquiring_and_releasing_a_free_lock_takes_two_writes(
 def start_next_waiter(simulation: RecipeSimulation, **options: Any) -> BackgroundCall:
     """Let a program hold the lock for a moment longer, and another wait to hold it for 3 s."""
     start_holder(simulation, 0.25, lease_seconds=1)
-    return start_holder(simulation, 3, name="heir", **options)
+    return start_holder(simulation, 3, name="waiter", **options)
 
 
 def test_a_handoff_to_a_dead_waiter_delays_the_next_by_that_waiters_lease(
@@ -425,7 +425,7 @@ def test_a_handoff_to_a_dead_waiter_delays_the_next_by_that_waiters_lease(
     died_at = simulation.now
     simulation.programs[-1].die()
     simulation.wait(0.2)
-    assert parse_holder(simulation.call("GET", "job")) == "heir"
+    assert parse_holder(simulation.call("GET", "job")) == "waiter"
 
     assert try_acquire(simulation, None)
 
@@ -442,7 +442,7 @@ def test_a_waiter_that_learns_late_of_a_handoff_acquires_the_lock_again(
 
     simulation.wait(pause_seconds + 0.2)
 
-    assert parse_holder(simulation.call("GET", "job")) == "heir"
+    assert parse_holder(simulation.call("GET", "job")) == "waiter"
     assert simulation.call("PTTL", "job") > 3700
     assert simulation.wait_for_result(next_waiter)
 
@@ -452,7 +452,7 @@ def test_a_waiter_cancelled_after_the_handoff_frees_the_lock(simulation: RecipeS
     program = simulation.programs[-1]
     program.paused_until = simulation.now + 1
     simulation.wait(0.5)
-    assert parse_holder(simulation.call("GET", "job")) == "heir"
+    assert parse_holder(simulation.call("GET", "job")) == "waiter"
 
     next(iter(program.tasks)).stop()
 

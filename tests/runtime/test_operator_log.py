@@ -121,7 +121,6 @@ def test_a_slow_disk_does_not_flood_the_log(server: LoggingServer) -> None:
 
 def test_a_peer_that_goes_back_to_an_older_release_is_logged(server: LoggingServer) -> None:
     """The older release writes no operator log, so only its peers can report the downgrade."""
-    # CURRENT_RELEASE is the current protocol version.
     for protocol in (CURRENT_RELEASE, 4, 4, CURRENT_RELEASE):
         server.log.report_peer_release("B", protocol)
 

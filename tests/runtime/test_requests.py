@@ -6,8 +6,8 @@ requests are queued, and slow ones run in a thread. ``Headroom`` takes the memor
 function that returns the memory in use. The commands of job queues, such as those on RQ's ``rq:``
 keys, may use a reserve beyond the state's size limit.
 
-``NON_TEXTBOOK_GROUP`` names the protocol's optimizations. A version is that of the state machine; without
-the feature "upgrade" it stays fixed.
+``NON_TEXTBOOK_GROUP`` names the protocol's optimizations. A version is that of the state machine;
+without the feature "upgrade" it stays fixed.
 """
 
 from dataclasses import replace

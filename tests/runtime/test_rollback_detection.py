@@ -6,11 +6,10 @@ number of saves. At start-up a server probes its peers (WhereAreYou), whose repl
 counts that they have seen (``stamps``). If a peer knows of a save that the disk lacks, the server
 discards its state and rejoins as a new incarnation.
 
-Strategies are the protocol's mixins, and ``NON_TEXTBOOK_GROUP`` names those that only optimize. In a
-simulated cluster, ``founded`` skips the bootstrap, ``weather`` sets the network's faults,
-``equipment`` configures single servers, and ``charter`` is the membership. ``put_back`` restores a
-disk image, and ``cut_at_save`` crashes a server at its next save. ``Stage`` drives such a cluster
-by text commands.
+Strategies are the protocol's mixins. In a simulated cluster, ``founded`` skips the bootstrap,
+``weather`` sets the network's faults, ``equipment`` configures single servers, and ``charter`` is
+the membership. ``put_back`` restores a disk image, and ``cut_at_save`` crashes a server at its next
+save. ``Stage`` drives such a cluster by text commands.
 """
 
 from dataclasses import replace

@@ -6,8 +6,8 @@ runs textbook Paxos (``speaks_plainly``) needs every acceptance in full.
 
 A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
 outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap, ``equipment``
-configures individual servers, and ``trusting()`` lists the lease holders. ``NON_TEXTBOOK_GROUP`` stands for
-all optimizations of textbook Paxos. The "sync" strategy lets lagging servers catch up.
+configures individual servers, and ``trusting()`` lists the lease holders. The "sync" strategy lets
+lagging servers catch up.
 """
 
 import pytest

@@ -5,7 +5,7 @@ The sample strategy ``Unhurried`` delays proposals until its timer ``LATER`` fir
 queues a message for the server itself, and ``become_stranger`` makes the server give up its vote.
 
 A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. ``NON_TEXTBOOK_GROUP`` stands for all optimizations of textbook Paxos.
+outbox with the resulting effects.
 """
 
 import copy

@@ -7,8 +7,8 @@ the current time in microseconds. Servers of the old chain must halt when they l
 A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
 outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap and
 ``equipment`` configures individual servers. The charter is the replicated membership and settings,
-the founding is link 0, and a birth is a server's incarnation id. ``NON_TEXTBOOK_GROUP`` stands for all
-optimizations among the strategies, the mixins from which ``compose`` builds a replica's class.
+the founding is link 0, and a birth is a server's incarnation id. ``NON_TEXTBOOK_GROUP`` stands for
+all optimizations among the strategies, the mixins from which ``compose`` builds a replica's class.
 """
 
 from dataclasses import replace

@@ -6,7 +6,7 @@ its lease, and proposes a link that makes the successor master.
 
 In the simulator, ``founded`` skips the bootstrap, ``equipment`` configures individual servers, and
 ``trusting()`` lists the lease holders. The founding is link 0 and a birth is a server's incarnation
-id. ``NON_TEXTBOOK_GROUP`` stands for all optimizations of textbook Paxos.
+id.
 """
 
 from dataclasses import replace

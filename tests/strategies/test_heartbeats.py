@@ -10,7 +10,7 @@ outbox with the resulting effects. In the simulator, ``founded`` skips the boots
 the network model, and ``equipment`` configures individual servers. The charter is the replicated
 membership and settings ("rules"), the founding is link 0, a birth is a server's incarnation id, a
 bid is a proposal to become or stay master, and ``paxos.wish`` is the value that a server wants to
-propose. ``NON_TEXTBOOK_GROUP`` stands for all optimizations of textbook Paxos.
+propose.
 """
 
 from dataclasses import replace

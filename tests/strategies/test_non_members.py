@@ -5,8 +5,7 @@ The tests run with several sets of strategies (mixins that add protocol features
 checks the servers' internal state, and ``ask_where`` requests a peer's position.
 
 In the simulator, ``founded`` skips the bootstrap and ``trusting()`` lists the lease holders. The
-charter is the replicated membership and settings and the founding is link 0. ``NON_TEXTBOOK_GROUP`` stands
-for all optimizations of textbook Paxos.
+charter is the replicated membership and settings and the founding is link 0.
 """
 
 from dataclasses import replace

@@ -13,7 +13,6 @@ which is called a recovery.
 
 A ``founded`` cluster starts already bootstrapped. ``weather`` is the simulated network's model.
 ``equipment`` gives single servers their own class and settings. ``hurry`` fires a timer early.
-``NON_TEXTBOOK_GROUP`` stands for all strategies that are only optimizations.
 """
 
 from collections import Counter

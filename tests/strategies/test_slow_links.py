@@ -3,9 +3,8 @@ While a slow link is applied in a background thread, the master keeps its lease 
 
 A ``founded`` cluster starts already bootstrapped. ``weather`` is the simulated network's model.
 ``trusting()`` lists the servers that believe they hold the master's lease. Strategies are the
-replica's mixins; "heartbeats" renews the lease without a link. ``NON_TEXTBOOK_GROUP`` stands for all
-strategies that are only optimizations. ``CatchUp`` and ``Decided`` send a lagging server a snapshot
-or links.
+replica's mixins; "heartbeats" renews the lease without a link. ``CatchUp`` and ``Decided`` send a
+lagging server a snapshot or links.
 """
 
 from collections import Counter

@@ -12,8 +12,8 @@ which changes when a server loses its disk. ``go_on_alone`` forces a new one-mem
 is called a recovery.
 
 ``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. ``NON_TEXTBOOK_GROUP`` stands for all
-strategies that are only optimizations. A ``founded`` cluster starts already bootstrapped.
+and timers that it caused. An ``instance`` is a link's number. A ``founded`` cluster starts already
+bootstrapped.
 """
 
 from dataclasses import replace

@@ -1,7 +1,7 @@
 """
 A chain switches to the newest state machine version and a quota once all members support them.
 
-Each server reports its release number; ``CURRENT_RELEASE`` is the current number. ``IAmAt`` reports a
+Each server reports its release number. ``IAmAt`` reports a
 peer's position: ``asked_in`` is the requester's incarnation, and ``newborn`` means that the peer
 has no state. ``holds_version`` pins the chain's version. The charter holds the members and the
 replicated settings (``rules``). ``Founding`` is link 0, which bootstraps a chain with its initial

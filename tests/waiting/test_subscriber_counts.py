@@ -131,7 +131,7 @@ def test_a_truncated_report_keeps_the_oldest_channels(
 def test_nothing_is_reported_before_the_upgrade_is_finished(
     cluster: Cluster, reports: list[Envelope], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Peer protocol versions below NOTICES_RELEASE reject the report. CURRENT_RELEASE is our version."""
+    """Peer protocol versions below NOTICES_RELEASE reject the report."""
     monkeypatch.setattr("multipaxos.runtime.server.NOTICES_RELEASE", CURRENT_RELEASE + 1)
 
     cluster.connect("A", "SUBSCRIBE news")

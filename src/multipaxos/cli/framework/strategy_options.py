@@ -1,9 +1,9 @@
 """
 ``--with``, ``--without`` and ``--plain``: choose the strategies of the servers.
 
-A strategy is a mixin that adds one feature to the protocol. ``NON_TEXTBOOK_GROUP`` is the name of the group
-that ``--plain`` leaves out: optimizations, leadership transfer, forced recovery after quorum loss,
-upgrades, and the check that the servers' states have not diverged.
+A strategy is a mixin that adds one feature to the protocol. ``NON_TEXTBOOK_GROUP`` is the name of
+the group that ``--plain`` leaves out: optimizations, leadership transfer, forced recovery after
+quorum loss, upgrades, and the check that the servers' states have not diverged.
 """
 
 from collections.abc import Iterator, Sequence
@@ -36,7 +36,7 @@ def _store_plain_flag(ctx: click.Context, _option: click.Parameter, is_plain: bo
 def _apply_plain_flag(
     ctx: click.Context, _option: click.Parameter, names: Sequence[str]
 ) -> Sequence[str]:
-    """Return the *names* given to ``--without``, plus ``NON_TEXTBOOK_GROUP`` if ``--plain`` is given."""
+    """Return the *names* given to ``--without``, plus those that ``--plain`` leaves out."""
     return (*names, NON_TEXTBOOK_GROUP) if ctx.meta.get("plain") else names
 
 

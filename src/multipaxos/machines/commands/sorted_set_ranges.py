@@ -132,7 +132,6 @@ _LIMIT = "[LIMIT offset count]"
 _RANGE = f"start stop [BYSCORE | BYLEX] [REV] {_LIMIT}"
 
 
-# `reply_shape_by_option` gives the reply's RESP3 types if WITHSCORES is present.
 @reads(
     f"ZRANGE key {_RANGE} [WITHSCORES]", converters=_CONVERTERS, reply_shape_by_option=WITH_SCORES
 )

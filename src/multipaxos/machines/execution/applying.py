@@ -79,7 +79,6 @@ def apply_within_quota(
             return outcome
         failure = over_quota_failure(quota_mib)
     except Exception as error:
-        # built_in_machine is the underlying built-in machine. A user's machine has none.
         if getattr(machine, "built_in_machine", None) is None:
             raise  # The wrapper in guard.py handles the errors of a user's machine.
         failure = report_deterministic_bug(error)

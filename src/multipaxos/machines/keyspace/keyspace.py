@@ -75,7 +75,7 @@ PreservedEntries: TypeAlias = Callable[
 """
 A function that returns the entries that survive a FLUSHDB.
 
-It gets the time, all entries, the few keys that may survive (such as held locks), and an
+It gets the time, all entries, the few keys that may survive (such as held locks), and a
 :class:`StorageEncoding`, which says how the running version of the state machine stores bytes as
 text.
 """

@@ -158,7 +158,7 @@ class OperatorLog:
         """
         Log a message if the peer *uid* has switched to another software release.
 
-        The release is inferred from *protocol*, the peer's protocol version; ours is CURRENT_RELEASE. Old
+        The release is inferred from *protocol*, the peer's protocol version. Old
         releases do not log their own start, so this message may be the only record of the change.
         """
         if protocol != self._releases.get(uid, CURRENT_RELEASE):

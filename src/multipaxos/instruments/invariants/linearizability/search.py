@@ -182,7 +182,6 @@ class _Search:
                 )
             if dead_end is None or length_max is None or length_max >= len(self.indeterminate):
                 return dead_end
-        # Unreachable, because the last of the INSERTION_LENGTH_LIMITS ("detours") is None.
         raise AssertionError("the last of the INSERTION_LENGTH_LIMITS is no limit")
 
     def _run(self, length_max: int | None) -> DeadEnd | None:
