@@ -2,7 +2,7 @@
 Tests pipelines and transactions: several commands that are packed into one replicated request.
 
 ``PipelinedMachine`` adds them to a state machine. A transaction begins with conditions, such as
-``expect``: a read must still return a result with the same hash (fingerprint).
+``EXPECT``: a read must still return a result with the same hash (fingerprint).
 
 ``refusal`` returns a command's validation error, ``dated`` adds the Unix time, ``bounded`` adds a
 size limit, and ``forms`` is the command table. ``FirstRegister`` holds one value without a key.
@@ -26,7 +26,7 @@ from multipaxos.machines.keyspace.quota import measure_state
 from multipaxos.machines.pipelines import (
     MALFORMED,
     commands_of,
-    expect,
+    expect_result,
     pack_conditional_transaction,
     pack_pipeline,
     pack_script_effects,
@@ -275,7 +275,7 @@ def test_a_condition_holds_until_its_read_has_another_result(read: str, change: 
     machine = PipelinedMachine(Dictionary())
     state = Map({"a": "x" * 10_000})
     arguments = tuple(read.split())
-    condition = expect(arguments, machine.apply(state, arguments)[1])
+    condition = expect_result(arguments, machine.apply(state, arguments)[1])
     transaction = pack_conditional_transaction([condition], [("INCR", "n")])
     changed, _ = machine.apply(state, tuple(change.split()))
 
@@ -300,7 +300,9 @@ def test_an_oversized_value_is_not_fingerprinted() -> None:
 @pytest.mark.parametrize("read, version", [("GET a", 2), ("", 3), ("DEL a", 3), ("GET", 3)])
 def test_a_condition_needs_a_valid_read_and_version_3(read: str, version: int) -> None:
     """Servers of the second release do not know such conditions."""
-    transaction = pack_conditional_transaction([expect(tuple(read.split()), None)], [("INCR", "n")])
+    transaction = pack_conditional_transaction(
+        [expect_result(tuple(read.split()), None)], [("INCR", "n")]
+    )
 
     assert PipelinedMachine(Dictionary()).of_version(version).refusal(transaction) is not None
 

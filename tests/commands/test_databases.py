@@ -32,7 +32,7 @@ from multipaxos.machines.keyspace.flat_view import (
 )
 from multipaxos.machines.keyspace.quota import MIB, measure_state, size_of
 from multipaxos.machines.pipelines import (
-    expect,
+    expect_result,
     expect_value,
     pack_conditional_transaction,
     pack_pipeline,
@@ -117,7 +117,7 @@ def test_a_key_is_watched_in_the_database_of_its_watch(
 
 def test_transaction_conditions_apply_to_the_selected_database(cluster: Cluster) -> None:
     request = pack_conditional_transaction(
-        [expect_value("k", "1"), expect(("GET", "k"), "1")], [("INCR", "k")]
+        [expect_value("k", "1"), expect_result(("GET", "k"), "1")], [("INCR", "k")]
     )
     connect_to_database(cluster, 1).ask("SET", "k", 1)
 

@@ -86,7 +86,7 @@ def test_servers_without_pipelining_stay_full_members(
     cluster: HighLatencyCluster, tmp_path: Path
 ) -> None:
     """Servers of release 0.2 must get no message that they cannot parse."""
-    slow_election_config = tmp_path / "modest.toml"  # Its long election delay lets A win.
+    slow_election_config = tmp_path / "slow-election.toml"  # The delay lets A win.
     slow_election_config.write_text(
         cluster.config_path.read_text().replace("_max = 0.2", "_max = 1000.0")
     )

@@ -37,7 +37,7 @@ from multipaxos.front_end.commands.script_sources import script_digest
 from multipaxos.front_end.login_throttle import DELAY_SECONDS, UNDELAYED_FAILURES_MAX
 from multipaxos.front_end.port import channels
 from multipaxos.machines.keyspace.databases import qualify_key
-from multipaxos.machines.pipelines import expect, pack_conditional_transaction
+from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
 from multipaxos.runtime.serving import proxy_connection
 
 USERS = {"ann": make_user(write=("ann/",)), "bob": make_user(write=("",))}
@@ -215,7 +215,7 @@ def test_a_server_trusts_a_proxy_no_more_than_a_client(
         ("FINGERPRINT", qualify_key(1, "ann/key")),
         ("SET", qualify_key(1, "ann/key"), "x"),
         ("PIPELINE", "9"),
-        pack_conditional_transaction([expect(("GET", "bob/key"), "secret")], []),
+        pack_conditional_transaction([expect_result(("GET", "bob/key"), "secret")], []),
         pack_conditional_transaction([("REPLY", "", "")], [("SET", "ann/key", "x")]),
         encode_script_request(
             ScriptRequest([ScriptCall(DIGEST, key_count=0, arguments=[])], conditions=[], resp=2)

@@ -19,7 +19,7 @@ from multipaxos.client.errors import (
 )
 from multipaxos.client.servers import check_timeout
 from multipaxos.client.wire import RawCommand, has_bytes, strings_to_bytes
-from multipaxos.machines.pipelines import expect, expect_value
+from multipaxos.machines.pipelines import expect_result, expect_value
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE
 from multipaxos.system.clock import boot_seconds
@@ -182,7 +182,7 @@ def transaction_condition(key: Any, expected: Any) -> Command:
         return expect_value(key, expected)
     if expected.stamp is None:
         return expect_value(key, None)
-    return expect(("GETSTAMP", key), expected.stamp)
+    return expect_result(("GETSTAMP", key), expected.stamp)
 
 
 def countdown(timeout: Timeout) -> Callable[[], Timeout]:

@@ -248,7 +248,7 @@ def pack_conditional_transaction(
     return _pack(TRANSACTION, chain(conditions, commands))
 
 
-def expect(read: Command, result: Result) -> Command:
+def expect_result(read: Command, result: Result) -> Command:
     """
     Return a condition for a transaction: the command *read* must still return *result*.
 

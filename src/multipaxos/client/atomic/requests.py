@@ -20,7 +20,7 @@ from multipaxos.client.multiplexing.coalescing import pack_batch
 from multipaxos.machines.keyspace.entries import TTL_NO_EXPIRY
 from multipaxos.machines.pipelines import (
     RESEND_ALONE,
-    expect,
+    expect_result,
     expect_value,
     mark_stepwise,
     pack_conditional_transaction,
@@ -171,12 +171,12 @@ def reservation_key(key: str) -> str:
 
 def _absence_conditions(keys: Collection[str]) -> list[Command]:
     if len(keys) > SEPARATE_CONDITIONS_MAX:
-        return [expect(("EXISTS", *keys), 0)]
+        return [expect_result(("EXISTS", *keys), 0)]
     return [expect_value(key, None) for key in keys]
 
 
 def _unchanged_condition(key: str, value: str) -> Command:
     # The servers keep unprintable text in another form, whose hash would differ from ours.
     if len(value) > COMPARED_CHARACTERS_MAX and value.isprintable():
-        return expect(("GET", key), value)
+        return expect_result(("GET", key), value)
     return expect_value(key, value)

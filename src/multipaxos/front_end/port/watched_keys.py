@@ -80,7 +80,7 @@ def _read_command_name(machine: StateMachine) -> str:
 def _unchanged_conditions(read: Command, result: Result) -> Sequence[Command]:
     """Return transaction conditions which say that the command *read* still gives *result*."""
     if read[0] != "MGET" or not isinstance(result, tuple):
-        return [pipelines.expect(read, result)]
+        return [pipelines.expect_result(read, result)]
     values: list[str | None] = []
     for value in result:
         if isinstance(value, str):

@@ -34,7 +34,7 @@ from multipaxos.machines.keyspace.entries import as_entries, value_at_time
 from multipaxos.machines.keyspace.quota import SizedState
 from multipaxos.machines.pipelines import (
     AT_TIME,
-    expect,
+    expect_result,
     expect_value,
     has_cost_limit,
     pack_conditional_transaction,
@@ -298,7 +298,7 @@ def _read_set_conditions(keyspaces: Sequence[ScriptKeyspace]) -> list[Command] |
         results = {read: first.read_original_state(read) for read in reads}
         if Failure in map(type, results.values()):
             return None
-        conditions = [expect(read, result) for read, result in results.items()]
+        conditions = [expect_result(read, result) for read, result in results.items()]
     else:
         entries = as_entries(first.before.state)
         conditions = [
