@@ -135,9 +135,7 @@ class Node:
         # For each peer, the id of its chain and the link number in its first message.
         self.first_peer_positions: dict[str, PeerPosition] = {}
         self.warn = warn
-        self.is_unoptimized = (
-            NON_TEXTBOOK_GROUP in options.without
-        )  # As with --plain: no optimizations.
+        self.is_unoptimized = NON_TEXTBOOK_GROUP in options.without  # As with --plain.
         self._saves_seen = storage.saves
         self._saved_at = clock.seconds()
         self.replica = replica
