@@ -286,7 +286,6 @@ def _key_specs(name: str, config: CommandConfig) -> dict[str, CommandInfo]:
     with a key.
     """
     form = config.machine.forms.get(name)
-    # Only the built-in key-value machines set this attribute.
     uses_built_in_commands = getattr(config.machine, "built_in_machine", None)
     if form is None or name in COMMAND_TABLE:
         usages = [entry.form.usage for entry in COMMAND_TABLE[name].values()]

@@ -183,7 +183,7 @@ def _strategy_choices(
         return {}
     if extra:
         option = "--with"
-    elif NON_TEXTBOOK_GROUP in without:  # --plain removes this group of optimizations.
+    elif NON_TEXTBOOK_GROUP in without:
         option = "--plain"
     else:
         option = "--without"
