@@ -6,6 +6,7 @@ diagram, and as a ring of servers with the messages in flight.
 """
 
 from collections.abc import Callable
+from functools import partial
 from itertools import cycle
 from pathlib import Path
 from typing import Any, TypeVar
@@ -180,9 +181,12 @@ class Page:
         return list(self.run_js("return [...document.querySelectorAll(arguments[0])]", selector))
 
     def find(self, selector: str) -> WebElement:
-        """Wait for a matching element, and return it."""
-        query = "return document.querySelector(arguments[0])"
-        element: WebElement = self.wait(lambda: self.run_js(query, selector), selector)
+        """Wait for a matching element and for pending redraws, and return the element."""
+        query = partial(self.run_js, "return document.querySelector(arguments[0])", selector)
+        self.wait(query, selector)
+        # A draw that changes the layout causes another in the next frame, which replaces elements.
+        self.wait_for_render()
+        element: WebElement = self.wait(query, selector)
         return element
 
     def click(self, selector: str) -> None:
@@ -208,19 +212,14 @@ class Page:
             return False
         return True
 
-    def press(self, *keys: str) -> None:
-        """Press keys where the focus is."""
-        active: WebElement = self.driver.switch_to.active_element
-        active.send_keys(*keys)
-
     def press_on_page(self, *keys: str) -> None:
         """Press keys that the page as a whole listens to."""
         self.run_js("document.activeElement.blur()")
-        self.press_following_focus(*keys)
+        self.press(*keys)
 
-    def press_following_focus(self, *keys: str) -> None:
+    def press(self, *keys: str) -> None:
         """Press keys one after the other, each wherever the focus is by then."""
-        # To send them to an element costs the browser four times as much.
+        # Sending them to an element is slower, and fails if a redraw has replaced it.
         ActionChains(self.driver).send_keys(*keys).perform()
 
     def press_without_render(self, *keys: str) -> None:

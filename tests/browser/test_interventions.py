@@ -376,7 +376,6 @@ def test_a_simulation_shows_itself_in_a_notebook(page: Page, tmp_path: Path) -> 
     page.driver.get(path.as_uri())
     page.driver.switch_to.frame(page.find("iframe"))
     page.wait_for_run()
-    page.wait_for_render()
 
     assert page.find_all("#ring [data-server=A]")
     assert page.run_js("try { return parent.document.title } catch { return null }") is None

@@ -94,24 +94,36 @@ def test_a_challenge_can_be_won_with_the_keyboard(page: Page) -> None:
     for sender in "AC":
         label = "return document.activeElement.ariaLabel ?? ''"
         while not page.run_js(label).startswith(f"{sender} to B"):
-            page.press_following_focus(page.keys.TAB)
-        page.press_following_focus(page.keys.ENTER, page.keys.ENTER)
+            page.press(page.keys.TAB)
+        page.press(page.keys.ENTER, page.keys.ENTER)
         page.find("body:not(.is-busy)")
 
     page.wait(lambda: page.text(".said") == "You did it!", "the verdict")
     assert len(page.find_all(".is-wrong .star")) == 2
-    page.press_following_focus(page.keys.ESCAPE)
+    page.press(page.keys.ESCAPE)
     assert page.text(".said") == "Your turn"
+
+
+RECORD_NARRATION_JS = """
+const words = document.querySelector("#words");
+const picture = document.querySelector("#picture");
+window.narration = [];
+new MutationObserver(() => narration.push([words.innerText, picture.ariaLabel]))
+  .observe(words, { childList: true, characterData: true, subtree: true });
+"""
 
 
 def test_a_solution_is_narrated_step_by_step_before_the_verdict(page: Page) -> None:
     open_story(page, "#1.10")
     page.emulate_media("prefers-reduced-motion", "no-preference")
+    # A timer ends the first step, so polling could miss it.
+    page.run_js(RECORD_NARRATION_JS)
 
     page.click("[data-hand=solve]")
-    page.wait(lambda: "B kept the ticket for x" in page.text("#words"), "the first step")
-    assert "Server B keeps the ticket for x" in page.run_js("return picture.ariaLabel")
     page.wait(lambda: "Here the rule is missing" in page.text("#words"), "the second step")
+    narration = page.run_js("return narration")
+    first_picture = next(label for words, label in narration if "B kept the ticket for x" in words)
+    assert "Server B keeps the ticket for x" in first_picture
     assert "twice" not in page.text("#words")
     page.click("[data-hand=on]")  # Go on to the next step.
 
@@ -152,12 +164,12 @@ def test_majorities_and_sliders_can_be_dragged(page: Page) -> None:
     # Each band encloses a majority of servers, one for the value x and one for z.
     page.drag(".band.is-x", (0.5, 0.1), (0.1, 0.1))
     page.run_js("document.querySelector('.band.is-z').focus()")
-    page.press_following_focus(*3 * [page.keys.ARROW_RIGHT])
+    page.press(*3 * [page.keys.ARROW_RIGHT])
     assert page.text(".result") == "D is still in both: 4 + 4 is more than 7."
 
     go_to_frame(page, "7.14")
     page.drag("#slider", (0.02, 0.5), (0.9, 0.5))
-    page.press_following_focus(page.keys.ARROW_RIGHT)
+    page.press(page.keys.ARROW_RIGHT)
     assert "out of date" in page.text(".result")
     assert page.find_all(".customer.is-wrong")
 

@@ -240,6 +240,7 @@ def test_an_invalid_script_shows_an_error(page: Page) -> None:
 def test_every_panel_and_the_help_are_reached_by_keys_alone(page: Page) -> None:
     page.open()
     for number, panel in enumerate(("why", "run", "scenarios", "practice", "share"), start=1):
+        page.find(f"#tab-{panel}:not([hidden])")  # Some tabs appear after the run is drawn.
         page.press_on_page(str(number))
         page.wait(lambda panel=panel: page.find(f"#panel-{panel}").is_displayed(), panel)  # type: ignore[misc]
 
@@ -366,7 +367,6 @@ return [...document.querySelectorAll("#logs tr")].slice(1).map((row) =>
 @pytest.mark.parametrize("name", ["09_partition_of_five", "12_lagging_server_catches_up"])
 def test_no_message_is_drawn_beyond_a_partition(page: Page, name: str) -> None:
     page.open(f"#scenario={name}&at=90")
-    page.wait_for_render()
 
     in_ring, in_diagram = page.run_js(CROSSES_PARTITION_JS)
 
@@ -376,7 +376,6 @@ def test_no_message_is_drawn_beyond_a_partition(page: Page, name: str) -> None:
 def test_an_undelivered_message_stops_before_the_partition_line(page: Page) -> None:
     page.resize(390, 844)
     page.open_script("servers A B C D E\npartition A B | C D E\npropose B x\n")
-    page.wait_for_render()
 
     in_ring, in_diagram = page.run_js(CROSSES_PARTITION_JS)
 
@@ -386,7 +385,6 @@ def test_an_undelivered_message_stops_before_the_partition_line(page: Page) -> N
 def test_only_the_messages_of_the_current_step_stand_out(page: Page) -> None:
     """The caption is about two Accepts and their answers."""
     page.open("#scenario=09_partition_of_five&at=90")
-    page.wait_for_render()
 
     kinds = [
         str(element.get_attribute("data-kind"))
@@ -401,7 +399,6 @@ def test_only_the_messages_of_the_current_step_stand_out(page: Page) -> None:
 def test_messages_lost_in_bulk_do_not_hide_the_step(page: Page) -> None:
     """In this step A retransmits its Prepares, and then the script drops all messages."""
     page.open("#scenario=09_partition_of_five&at=130")
-    page.wait_for_render()
 
     kinds = [
         element.get_attribute("data-kind") for element in page.find_all(".st-arrow:not(.is-aside)")
@@ -430,7 +427,6 @@ def test_an_answer_shows_a_failed_condition_or_an_error(page: Page) -> None:
 def test_the_logs_show_who_is_behind(page: Page) -> None:
     """A has just decided link 4, B has only accepted it, and C is cut off."""
     page.open("#scenario=12_lagging_server_catches_up&at=170")
-    page.wait_for_render()
 
     decided = [f"{value} is-decided" for value in ("one", "two", "three", "four")]
     assert page.run_js(READ_LOGS_JS) == [decided, [*decided[:3], "four is-accepted"], decided[:1]]
@@ -451,7 +447,6 @@ def test_renewals_do_not_push_writes_out_of_the_logs(page: Page) -> None:
 def test_the_logs_have_room_for_the_names_of_servers(page: Page) -> None:
     """Names often differ only at their ends."""
     page.open_script("servers server-1 server-2 server-3\npropose server-1 x\n")
-    page.wait_for_render()
 
     are_clipped = page.run_js(
         "return [...document.querySelectorAll('#logs [scope=row]')]"
@@ -478,7 +473,6 @@ def test_timers_do_not_cover_the_words_on_small_cards(page: Page) -> None:
 
 def test_a_three_way_partition_is_drawn_with_three_lines(page: Page) -> None:
     page.open_script("servers A B C D E\npartition A B | C | D E\npropose A x\n")
-    page.wait_for_render()
 
     crossings = page.run_js("""
         const walls = [...document.querySelectorAll(".ring-wall-line")];
@@ -496,7 +490,6 @@ def test_a_three_way_partition_is_drawn_with_three_lines(page: Page) -> None:
 
 def test_a_phone_shows_all_five_servers_and_the_current_event(page: Page) -> None:
     page.open("#scenario=09_partition_of_five&at=90")
-    page.wait_for_render()
 
     page.resize(390, 700)
     page.wait_for_render()
@@ -529,7 +522,6 @@ return [
 def test_a_phone_shows_the_caption_and_the_ring_together(page: Page, scenario: str) -> None:
     page.resize(390, 700)
     page.open(f"#scenario={scenario}")
-    page.wait_for_render()
 
     ring = page.find("#ring").rect
     time_bar = page.find("footer").rect
@@ -557,6 +549,5 @@ def test_a_value_from_right_to_left_leaves_the_proposal_number_whole(page: Page)
 
 def test_no_label_is_cut_in_the_middle_of_an_emoji(page: Page) -> None:
     page.open_script("propose A a" + "\N{GRINNING FACE}" * 20 + "\ndeliver all\n")
-    page.wait_for_render()
 
     assert page.run_js("return document.querySelector('main').textContent.isWellFormed()")
