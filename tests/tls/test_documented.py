@@ -4,7 +4,6 @@ The openssl command in docs/security.md makes a client certificate that a server
 ``blocks_in`` returns a page's code blocks. ``TlsPort`` is a server's client port, in memory.
 """
 
-import shlex
 import shutil
 import ssl
 import subprocess
@@ -29,8 +28,11 @@ def test_the_command_in_the_manual_makes_a_client_s_certificate(tmp_path: Path) 
     (block,) = (
         candidate for candidate in blocks_in("docs/security.md") if "openssl" in candidate.text
     )
-    command = shlex.split(block.text.replace("\\\n", " ").removeprefix("$ "))
+    command = ["sh", "-c", block.text.removeprefix("$ ")]
     subprocess.run(command, cwd=tmp_path, capture_output=True, check=True)
+    # A renewal that fails must leave the certificate and its key usable.
+    (tmp_path / "ca.key").unlink()
+    assert subprocess.run(command, cwd=tmp_path, capture_output=True, check=False).returncode
 
     files = load_config(tmp_path / "A/cluster.toml").tls
     assert files is not None
