@@ -17,7 +17,11 @@ BLOCKS = [
     *blocks_in("docs/disasters.md"),
     *(block for block in blocks_in("docs/running.md") if "members" in block.text),
     *(block for block in blocks_in("docs/kubernetes.md") if "restore" in block.text),
-    *(block for block in blocks_in("docs/operate.md") if re.search("restore|recover", block.text)),
+    *(
+        block
+        for block in blocks_in("docs/operate.md")
+        if re.search("multipaxos (restore|recover)", block.text)
+    ),
 ]
 
 

@@ -21,6 +21,7 @@ from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_qu
 
 from multipaxos import Chosen, connect
 from multipaxos.cli import main
+from multipaxos.client import Client
 from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.recipes import Lock
 
@@ -98,6 +99,28 @@ def test_a_backup_can_be_written_and_inspected(cluster: LiveCluster, tmp_path: P
     truncated = CliRunner().invoke(main, ["inspect", str(path)])
     assert truncated.exit_code == 1
     assert "truncated" in truncated.output
+
+
+def test_a_download_that_breaks_off_leaves_the_earlier_backup(
+    cluster: LiveCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "monday.backup"
+    path.write_text("earlier")
+    download = Client.backup
+
+    def reconnect_after_each_chunk(client: Client, **options) -> Iterator[bytes]:
+        for chunk in download(client, **options):
+            yield chunk
+            client.close()
+
+    monkeypatch.setattr(Client, "backup", reconnect_after_each_chunk)
+
+    result = run_cli(cluster, "backup", str(path), "--force")
+
+    assert result.exit_code == 1
+    assert "no backup was begun on this connection" in result.output
+    assert path.read_text() == "earlier"
+    assert list(tmp_path.iterdir()) == [path]
 
 
 def test_clients_cli_and_backups_keep_databases_separate(

@@ -228,6 +228,8 @@ class Deployment:
     def run_guide_section(self, heading: str, only: str = "") -> None:
         """Run the Compose commands under *heading* that match *only*, with files for pipes."""
         script = "\n".join(commands(OPERATIONS_GUIDE, heading, "compose"))
+        # This skips "mv", so a backup gets its final name at once.
+        script = script.replace(".partial", ".backup")
         for command, file in re.findall(r" (multipaxos [\w -]+)(?:[<>](\S+))?", script):
             if re.search(only, command):
                 self.run_command(command.replace(" - ", f" {file} "))

@@ -6,6 +6,7 @@ The application is "hall", the manual's seat-booking example. Its replicas write
 """
 
 import json
+import re
 import uuid
 
 from tools.containers.deployment import JoinedDeployment
@@ -14,6 +15,7 @@ from tools.containers.kubernetes import Kubernetes
 from tools.containers.manual import OPERATIONS_GUIDE, blocks
 
 NIGHTLY = "Every night, with Kubernetes"
+NIGHTLY_FILE = r"[\d-]+T\d+\.backup"
 
 
 def serve_pages(replicas: JoinedDeployment) -> None:
@@ -97,12 +99,18 @@ def restore_nightly_backup(pods: Kubernetes) -> None:
         shell_line = f"with_volume hall-backups sh -c 'cd /data && {command}'"
         return pods.run(pods.with_function(shell_line)).split()
 
+    def run_job(name: str) -> list[str]:
+        pods.run(f"kubectl create job {name} --from cronjob/hall-backup")
+        pods.run(f"kubectl wait --for=condition=Complete --timeout=5m job/{name}")
+        return re.findall(NIGHTLY_FILE, pods.run(list_backups))
+
     (manifests,) = blocks(OPERATIONS_GUIDE, NIGHTLY, "yaml cronjob")
     (pods.sandbox.home / "backup.yaml").write_text(manifests, encoding="utf-8")
-    install, fetch = pods.procedure(NIGHTLY)
+    install, list_backups, fetch = pods.procedure(NIGHTLY)
     pods.run(install)
     older = " ".join(f"2020-01-0{day}T023000.backup" for day in range(1, 9))
-    before = in_backups(f"touch {older} && ls *.backup")
+    (first,) = in_backups("ls *.backup")
+    before = in_backups(f"for name in {older}; do cp {first} $name; done && ls *.backup")
 
     pods.run(
         "kubectl create job damaged --from cronjob/hall-backup --dry-run=client --output json | "
@@ -114,14 +122,12 @@ def restore_nightly_backup(pods: Kubernetes) -> None:
         raise ScenarioError("a job with a damaged backup has changed the good backups")
 
     acknowledged = pods.load.acknowledged()
-    pods.run("kubectl create job second --from cronjob/hall-backup")
-    pods.run("kubectl wait --for=condition=Complete --timeout=5m job/second")
-    after = in_backups("ls *.backup")
+    after = run_job("second")
     if after[:-1] != before[-6:]:
         raise ScenarioError(f"these are not the last seven backups: {after}")
 
     pods.run_in("app-0", "multipaxos set next-day made")
-    pods.run(fetch)
+    pods.run(re.sub(NIGHTLY_FILE, after[-1], fetch))
     pods.run_procedure("Restore a backup")
     pods.load.verify_restore(pods.writers(), acknowledged)
     if "next-day" in pods.run_in("app-0", "multipaxos execute KEYS next-day"):
