@@ -61,7 +61,11 @@ class DjangoProject(Compose):
                 for queue, tasks_per_kill in TAKEN_TASKS.items()
             )
 
-        wait_until(have_run, "each acknowledged task has run, unless a killed worker had taken it")
+        try:
+            wait_until(have_run, "each acknowledged task has run, unless a killed worker had it")
+        except ScenarioError as error:
+            missing = "\n".join(map(self._describe_task, sorted(sent)))
+            raise ScenarioError(f"{error}. These tasks have not run:\n{missing}") from error
         self._lost = self._lost | sent
         self._kills = 0
 
@@ -98,6 +102,12 @@ class DjangoProject(Compose):
 
     def _unfinished(self) -> set[str]:
         return {*json.loads(self._curl("app-0", "8000/unfinished"))}
+
+    def _describe_task(self, task: str) -> str:
+        if not task.startswith("rq/"):
+            return task
+        location = self._curl("app-0", f"8000/{task}")
+        return f"{task}: {location}"
 
     def _expect(self, replica: str, path: str, body: object, expected: object) -> None:
         answer = self._curl(replica, f"8001{path} -H 'Host: localhost' --json '{json.dumps(body)}'")

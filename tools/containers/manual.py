@@ -10,6 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 GUIDE = "docs/join.md"
 DJANGO = "docs/django.md"
 DEPLOY = "docs/deploy.md"
+REDIS_REFERENCE = "docs/reference/redis.md"
 OPERATIONS_GUIDE = "docs/operate.md"
 
 

@@ -12,6 +12,7 @@ from functools import partial
 
 import redis
 import rq
+from careful import CarefulWorker
 from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import caches
 from django.utils.connection import ConnectionProxy
@@ -35,15 +36,36 @@ def finish(task: str) -> None:
     client.sadd("done", task)
 
 
-SENDERS = {
-    "celery": celery.task(finish).delay,
-    "rq": partial(rq.Queue(connection=client).enqueue, finish),
-}
+def send_to_rq(task: str) -> None:
+    """Send *task* as a job with the task's own id."""
+    rq.Queue(connection=client).enqueue(finish, task, job_id=task.removeprefix("rq/"))
+
+
+SENDERS = {"celery": celery.task(finish).delay, "rq": send_to_rq}
+
+
+def locate_in_rq(job_id: str) -> dict[str, object]:
+    """Return the status of a job, and the queues and registries that list it."""
+    queue = rq.Queue(connection=client)
+    job = queue.fetch_job(job_id)
+    places = {
+        "queue": queue.get_job_ids(),
+        "intermediate queue": queue.intermediate_queue.get_job_ids(),
+        "started jobs": queue.started_job_registry.get_job_ids(cleanup=False),
+        "finished jobs": queue.finished_job_registry.get_job_ids(cleanup=False),
+        "failed jobs": queue.failed_job_registry.get_job_ids(cleanup=False),
+    }
+    result = job.latest_result() if job else None
+    return {
+        "status": job.get_status() if job else "no such job",
+        "listed in": [place for place, job_ids in places.items() if job_id in job_ids],
+        "error": result.exc_string if result else None,
+    }
 
 
 def work() -> None:
-    """Run RQ's worker."""
-    rq.Worker(["default"], connection=client).work(logging_level="WARNING")
+    """Run the manual's worker for RQ."""
+    CarefulWorker(["default"], connection=client).work(logging_level="WARNING")
 
 
 def count_in_cache(key: str) -> int:
@@ -78,6 +100,7 @@ def with_writers() -> FastAPI:
     for step in (partial(send, queue) for queue in SENDERS):
         threading.Thread(target=write, args=(step, PAUSE_SECONDS), daemon=True).start()
     app = FastAPI()
+    app.get("/rq/{job_id}")(locate_in_rq)
 
     @app.get("/counters")
     def counters() -> dict[str, int]:
