@@ -27,7 +27,7 @@ print("started")
 signal.pause()
 """
 HELPERS = """
-import os, signal, time, rq
+import os, signal, threading, time, careful, rq
 
 class InterruptedQueue(rq.Queue):
     "The worker gets SIGTERM just after a job has left the queue."
@@ -37,6 +37,13 @@ class InterruptedQueue(rq.Queue):
         fetched = super().dequeue_any(*arguments, **options)
         signal.raise_signal(signal.SIGTERM)
         return fetched
+
+class WorkerWithStuckListener(careful.CarefulWorker):
+    "Its pub/sub thread never notices a request to stop."
+
+    def handle_payload(self, message):
+        print("the listener is stuck")
+        threading.Event().wait()
 
 def wait_for_file(name):
     print("the job waits")
@@ -101,6 +108,17 @@ def test_an_idle_worker_stops(machine, queue, options):
 
     worker.finish()
     assert rq.Worker.all(queue=queue) == []
+
+
+def test_a_stop_does_not_wait_for_the_pubsub_thread(machine, queue):
+    """If that thread sees the reply to UNSUBSCRIBE before its stop flag, it sleeps for a minute."""
+    worker = start_worker(machine, "--name one", worker_class="helpers.WorkerWithStuckListener")
+    worker.wait_for("cleaning registries")  # The signal handlers are installed by now.
+    poll_until(lambda: queue.connection.publish("rq:pubsub:one", "") and "stuck" in worker.printed)
+
+    worker.process.terminate()
+
+    worker.finish()
 
 
 def test_a_suspended_worker_stops_without_taking_a_job(machine, queue):
