@@ -66,3 +66,21 @@ def test_names_that_never_moved_are_not_redirected(name: str) -> None:
 def test_a_module_that_never_existed_is_not_found() -> None:
     with pytest.raises(ModuleNotFoundError):
         import_module("multipaxos.lab.nowhere")
+
+
+@pytest.mark.parametrize(
+    "module, name",
+    [
+        ("chain.fields", "is_client_id"),
+        ("composition", "describe"),
+        ("instruments.invariants.conformance.source", "BadTracesError"),
+        ("instruments.invariants.records", "ChosenLink"),
+        ("invariants.records", "ChosenLink"),
+        ("joining.stores", "join"),
+        ("runtime.codec.text", "MalformedDatagramError"),
+        ("trace.words.values", "printable"),
+    ],
+)
+def test_a_name_is_found_where_release_0_11_defined_it(module: str, name: str) -> None:
+    """A pickle names that module."""
+    assert callable(getattr(import_module(f"multipaxos.{module}"), name))

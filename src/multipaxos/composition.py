@@ -452,3 +452,7 @@ def describe_strategies(replica_class: type[BaseReplicatedValue]) -> str:
         for layer in replica_class.__mro__
         if layer in built_in or _is_custom(layer)
     )
+
+
+describe = describe_strategies
+"""The name of that function up to release 0.11.0."""
