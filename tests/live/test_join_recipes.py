@@ -11,6 +11,7 @@ temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment v
 """
 
 import re
+import sys
 import time
 
 import pytest
@@ -28,6 +29,12 @@ from multipaxos.system import clock
 right = time.time_ns
 time.time_ns = lambda: right() + 10**15
 clock.wall_milliseconds = lambda: time.time_ns() // 10**6
+"""
+SKEWED_PYTHON = """
+import runpy, sys, sitecustomize
+open("server-is-skewed", "w").close()
+del sys.argv[: sys.argv.index("-m") + 1]
+runpy.run_module(sys.argv[0], run_name="__main__")
 """
 USER_TEST_SOURCE = """
 import os, subprocess, sys
@@ -129,9 +136,14 @@ print("sleepers:", sleepers)
 def test_a_schedule_uses_cluster_time_if_one_hosts_clock_is_ahead(machine):
     (machine.folder / "skewed").mkdir()
     (machine.folder / "skewed/sitecustomize.py").write_text(CLOCK_AHEAD_PATCH)
+    # The server skips sitecustomize, so it gets a Python that applies the patch instead.
+    python = machine.folder / "skewed/python"
+    python.write_text(f"#!{sys.executable} -S\n{SKEWED_PYTHON}")
+    python.chmod(0o700)
     local_address, *others = addresses = [f"127.0.0.1:{machine.free_port()}" for _ in range(3)]
     shared_variables = {"peers": " ".join(addresses), "secret": SECRET}
     program = """
+sys.executable = os.path.abspath("skewed/python")
 store = join(timeout_seconds=100)
 store.get("key")
 schedule = Schedule(store, key="job", every_seconds=0.1)
@@ -147,6 +159,7 @@ signal.pause()
     skewed.wait_for("is the time")
 
     assert float(re.search(r"due: (\S+)", skewed.printed)[1]) <= time.time()
+    assert (machine.folder / "server-is-skewed").exists()
     assert "which are behind this clock" in skewed.printed
 
 

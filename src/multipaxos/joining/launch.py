@@ -12,8 +12,12 @@ from multipaxos.joining.python_environment import interpreter, python_path
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.native import native
 
-EXCLUDED_VARIABLE_PREFIXES = ("MULTIPAXOS_", "NOTIFY_SOCKET", "WATCHDOG_")
-"""These environment variables are meant for the application, so the child does not inherit them."""
+EXCLUDED_VARIABLE_PREFIXES = ("MULTIPAXOS_", "NOTIFY_SOCKET", "WATCHDOG_", "PYTHONWARNINGS")
+"""
+These environment variables are meant for the application, so the child does not inherit them.
+
+A filter in PYTHONWARNINGS can name a class of the application, which Python would then import.
+"""
 
 
 def launch_server(settings: JoinSettings, local_entry: Entry) -> int:
@@ -49,5 +53,8 @@ def _launch(
     environment[background.LAUNCH_CONFIG_VARIABLE] = json.dumps(launch_config)
     environment["PYTHONPATH"] = python_path()
     environment["PYTHONIOENCODING"] = "utf-8"
-    command = [interpreter(), "-P", "-m", background.__name__, str(settings.directory), *role]
+    # -S skips sitecustomize and .pth files. A monitoring agent uses them to load the application,
+    # which would call join, and start another server.
+    python = [interpreter(), "-S", "-P"]
+    command = [*python, "-m", background.__name__, str(settings.directory), *role]
     return native.spawn(command, environment, settings.directory / LOG_FILE)
