@@ -7,6 +7,7 @@ receives messages from, "founded" means bootstrapped, and "no memory" means no s
 """
 
 import json
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -62,6 +63,7 @@ def deployment(tmp_path, monkeypatch):
         "_probe",
         lambda *arguments: deployment.probe_results.get(arguments[-1].uid, UNREACHABLE),
     )
+    monkeypatch.setattr(readiness, "CATCH_UP_POLL_SECONDS", 0)
     return deployment
 
 
@@ -104,6 +106,30 @@ def test_a_voter_must_have_its_vote_and_have_caught_up(deployment):
         alarms={"MultipaxosServerMissing": "is at link 3"}
     )
     assert deployment.run_ready() == "1 Not ready: a is at link 3."
+
+
+@pytest.mark.parametrize(
+    "lag, output",
+    [(20, "0 Ready: a has"), (900, "1 Not ready: a is catching up: at link 150 of 1000")],
+)
+def test_a_voter_must_soon_reach_the_link_at_which_the_others_were(
+    deployment, monkeypatch, lag, output
+):
+    """All servers advance, as under steady writes."""
+    links = {"a": count(1000 - lag, 10), "b": count(1000, 10), "c": count(990, 10)}
+    monkeypatch.setattr(
+        readiness,
+        "_probe",
+        lambda *arguments: deployment.probe_result(link=next(links[arguments[-1].uid])),
+    )
+
+    assert deployment.run_ready().startswith(output)
+
+
+def test_a_voter_is_not_ready_if_no_other_voter_tells_its_link(deployment):
+    deployment.probe_results = {"a": deployment.probe_result()}
+
+    assert deployment.run_ready().startswith("1 Not ready: cannot tell whether a has caught up")
 
 
 def test_a_voter_without_a_server_says_why(deployment):

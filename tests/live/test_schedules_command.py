@@ -8,6 +8,7 @@ holds the lock ``<key>#running`` during a run. The fixture ``store`` is a real s
 import json
 import re
 import time
+from datetime import datetime
 
 import pytest
 from click.testing import CliRunner
@@ -29,7 +30,7 @@ def run_cli(config_path):
 
 def row_cells(result):
     """Return the cells of the table's only row."""
-    _, row = result.stdout.splitlines()
+    _, row = result.stdout.partition("The check has failed")[0].splitlines()
     return re.split(r"  +", row)
 
 
@@ -65,7 +66,9 @@ def test_a_schedule_that_has_never_run_is_shown_and_can_be_removed(store, run_cl
     listing = run_cli("schedules", "new/", "--check")
     run_cli("delete", "new/job#last")
 
-    _, cron, zone, _, last_run, *_ = row_cells(listing)
+    _, cron, zone, next_due, last_run, *_ = row_cells(listing)
+    assert datetime.fromisoformat(next_due).utctimetuple()[1:4] == (2, 28, 15)
+    assert datetime.fromisoformat(next_due).tzinfo is not None
     assert (listing.exit_code, cron, zone, last_run) == (0, "0 0 29 2 *", "Asia/Tokyo", "never")
     assert run_cli("schedules", "new/").stdout == "there are no schedules\n"
 
@@ -73,7 +76,7 @@ def test_a_schedule_that_has_never_run_is_shown_and_can_be_removed(store, run_cl
 @pytest.mark.parametrize(
     "outcome, is_locked, due_in, code, expected_text",
     [
-        ("done", False, None, 0, "unknown unknown unknown due"),
+        ("done", False, None, 1, "unknown unknown unknown due"),
         ("raised", False, None, 1, "raised an unknown error"),
         ("running", False, 3600, 1, "died"),
         ("running", True, 3600, 0, "running"),
@@ -97,3 +100,11 @@ def test_the_check_finds_failed_and_overdue_runs(
 
     assert listing.exit_code == code
     assert expected_text in " ".join(row_cells(listing))
+
+
+@pytest.mark.usefixtures("store")
+def test_the_check_fails_if_no_schedule_matches(run_cli):
+    checked = run_cli("schedules", "misspelt", "--check")
+
+    assert checked.exit_code == 1
+    assert "no schedule's key starts with 'misspelt'" in checked.output

@@ -22,6 +22,7 @@ from multipaxos.recipes.scheduling.schedule_record import (
     Timetable,
     parse_schedule_record,
 )
+from multipaxos.trace import printable
 
 OVERDUE_SECONDS = 60
 SCHEDULES_PER_REQUEST = 200
@@ -66,7 +67,8 @@ class ScheduleStatus:
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit with code 1 if a last run has failed, or a run is over a minute overdue.",
+    help="Exit with code 1 if a last run has failed, a run is over a minute overdue, a next due "
+    "time is unknown, or no schedule matches.",
 )
 @client_options
 def schedules(targets: TargetServers, prefix: str, check: bool) -> None:
@@ -86,8 +88,22 @@ def schedules(targets: TargetServers, prefix: str, check: bool) -> None:
         statuses = list(read_schedules(store, prefix, now))
     lines = "\n".join(format_schedules(statuses))
     print_result(targets, lines, done="The schedules were read", schedules=[*map(asdict, statuses)])
-    if check and any(schedule.has_failed or schedule.overdue for schedule in statuses):
+    if check and (problems := "; ".join(_problems(statuses, prefix))):
+        if not targets.as_json:
+            click.echo(printable(f"The check has failed: {problems}."), err=True)
         raise click.exceptions.Exit(EXIT_FAILED)
+
+
+def _problems(statuses: Sequence[ScheduleStatus], prefix: str) -> Iterator[str]:
+    if not statuses:
+        yield f"no schedule's key starts with {prefix!r}" if prefix else "there is no schedule"
+    for schedule in statuses:
+        if schedule.has_failed:
+            yield f"the last run of {schedule.key!r} has failed"
+        if schedule.overdue:
+            yield f"{schedule.key!r} is overdue"
+        if schedule.overdue is None:
+            yield f"{schedule.key!r} may be overdue, because its next due time is not recorded"
 
 
 def read_schedules(store: Value, prefix: str, now: float) -> Iterator[ScheduleStatus]:

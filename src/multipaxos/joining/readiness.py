@@ -7,6 +7,7 @@ stopped next, and a server that has yet to be added is never notified of that. S
 probed.
 """
 
+import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -33,6 +34,9 @@ from multipaxos.joining.settings import (
     JoinSettings,
 )
 from multipaxos.joining.tls import SharedSecretTlsConnector
+
+CATCH_UP_POLLS = 5
+CATCH_UP_POLL_SECONDS = 0.2
 
 
 class NotReadyError(ConfigError):
@@ -83,6 +87,7 @@ def check_ready(settings: JoinSettings, timeout_seconds: float) -> str:
         raise NotReadyError(f"no server of a founded cluster answers ({'; '.join(states)})")
     if problems := "; ".join(readiness_problems(local_entry.uid, voters, results)):
         raise NotReadyError(problems)
+    _check_caught_up(local_entry.uid, voters, results, partial(probe, local_entry))
     return f"{local_entry.uid} has caught up, and every voter that answers is in contact with it"
 
 
@@ -108,6 +113,44 @@ def readiness_problems(
     unreachable = sorted(running - {local_uid, *results[local_uid].reachable_voters})
     if unreachable:
         yield f"{local_uid} does not hear {', '.join(unreachable)}"
+
+
+def _check_caught_up(
+    local_uid: str,
+    voters: Collection[str],
+    results: Mapping[str, ProbeResult],
+    probe_again: Callable[[], ProbeResult],
+) -> None:
+    """
+    Raise NotReadyError unless the local server soon reaches the newest link in *results*.
+
+    Under steady writes, a follower is always a little behind. So it is compared with where the
+    other voters were a moment ago.
+    """
+    links = {
+        uid: result.status["link"]
+        for uid, result in results.items()
+        if uid in voters and result.status.get("members")
+    }
+    # A catch-up can fill the network, so that the probes of the other voters time out.
+    unprobed = sorted(set(results[local_uid].reachable_voters) - set(links))
+    if unprobed and len(links) <= len(voters) / 2:
+        raise NotReadyError(
+            f"cannot tell whether {local_uid} has caught up, without an answer from "
+            f"{', '.join(unprobed)}"
+        )
+    newest_link = max(links.values())
+    local_link = links[local_uid]
+    for _ in range(CATCH_UP_POLLS):
+        if local_link >= newest_link:
+            break
+        time.sleep(CATCH_UP_POLL_SECONDS)
+        result = probe_again()
+        if not result.status.get("members"):
+            break
+        local_link = result.status["link"]
+    if local_link < newest_link:
+        raise NotReadyError(f"{local_uid} is catching up: at link {local_link} of {newest_link}")
 
 
 def _check_server(settings: JoinSettings, local_entry: Entry, result: ProbeResult) -> None:

@@ -39,11 +39,11 @@ def table(
 
 
 def format_local_time(seconds: float | None) -> str | None:
-    """Format a Unix time in this machine's zone; None if it is missing or out of range."""
+    """Format a Unix time with the local UTC offset; None if it is missing or out of range."""
     if seconds is None:
         return None
     try:
-        return f"{datetime.fromtimestamp(seconds).astimezone():%Y-%m-%d %H:%M:%S}"
+        return datetime.fromtimestamp(seconds).astimezone().isoformat(" ", "seconds")
     except (ValueError, OverflowError, OSError):
         return None
 
