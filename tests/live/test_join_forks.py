@@ -145,9 +145,18 @@ print(all(connections()), count(), lock.seconds_left > 0)
     assert printed.split() == [*"121342", "False", "False", "None", "True", "3", "True"]
 
 
-def test_a_fork_waits_for_a_line_that_join_is_logging(machine):
+FAILING_SCHEDULE = """
+logging.getLogger("multipaxos").setLevel(logging.ERROR)
+Schedule(join(), key="job", every_seconds=0.1).start(lambda due, token: 1 / 0)
+"""
+
+
+@pytest.mark.parametrize(
+    "cause, stopped", [("join()", "1"), (FAILING_SCHEDULE, "0")], ids=["join", "a recipe"]
+)
+def test_a_fork_waits_for_a_line_that_is_being_logged(machine, cause, stopped):
     """A worker of Celery would inherit the locked stderr, and hang when its first task prints."""
-    program = """
+    program = f"""
 import io, logging, threading
 
 writing = threading.Event()
@@ -161,7 +170,7 @@ class Stream(io.StringIO):
             forking.wait()
 
 logging.basicConfig(stream=Stream())
-store = join()
+{cause}
 writing.wait()
 os.register_at_fork(before=forking.set)
 if os.fork() == 0:
@@ -171,7 +180,7 @@ print("the child's status:", os.wait()[1])
 
     # MULTIPAXOS_STOPPED keeps `join` from starting a server.
     printed = machine.start(
-        "-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine), stopped="1"
+        "-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine), stopped=stopped
     ).finish()
 
     assert "the child's status: 0" in printed

@@ -207,17 +207,17 @@ signal.pause()
 """
 
 
+def fill(url):
+    """Store 300 keys, with 3 MB in all."""
+    pairs = [argument for number in range(300) for argument in (b"\xff%d" % number, "x" * 10_000)]
+    poll_until(lambda: redis_command(url, "MSET", *pairs) is True)
+
+
 def test_cache_eviction_continues_in_a_forked_worker_after_a_proxy_restart(machine):
     program = machine.start("-c", PROGRAM_PREAMBLE + CACHE_PROGRAM, peers=single_peer_list(machine))
     program.wait_for("forked")
     cache = re.search(r"redis://\S+", program.printed)[0]
     other = cache.removesuffix("2") + "1"
-
-    def fill(url):
-        pairs = [
-            argument for number in range(300) for argument in (b"\xff%d" % number, "x" * 10_000)
-        ]
-        poll_until(lambda: redis_command(url, "MSET", *pairs) is True)
 
     fill(other)
     fill(cache)
@@ -230,3 +230,51 @@ def test_cache_eviction_continues_in_a_forked_worker_after_a_proxy_restart(machi
     assert redis_command(other, "DBSIZE") == 300
     assert program.printed.count("give it a database of its own") == 2
     assert program.printed.count("must be a positive number") == 4
+
+
+SMALL_CACHE_PROGRAM = """
+import logging
+logging.basicConfig(level=logging.INFO)
+print(redis_url(join(), cache_mib=1), "is the URL")
+signal.pause()
+"""
+
+
+def start_with_cache(machine, peers):
+    program = machine.start("-c", PROGRAM_PREAMBLE + SMALL_CACHE_PROGRAM, peers=peers)
+    program.wait_for("is the URL")
+    return program, re.search(r"redis://\S+", program.printed)[0]
+
+
+def test_a_cache_does_not_evict_what_another_process_has_stored(machine):
+    program = """
+store = join(timeout_seconds=100)
+redis_url(store)
+while not store.keys("*"):
+    time.sleep(0.01)
+everything = ReplicatedDict(store, "")
+assert (len(everything), [*everything.items()], store.get_prefix("")) == (0, [], {})
+everything.clear()
+"""
+    peers = single_peer_list(machine)
+    cache_user, url = start_with_cache(machine, peers)
+    machine.start("-c", PROGRAM_PREAMBLE + program, peers=peers).finish()
+
+    fill(url)
+    cache_user.wait_for("uses it without cache_mib")
+
+    assert redis_command(url, "DBSIZE") == 300
+
+
+def test_another_process_evicts_and_logs_the_count_while_the_first_is_frozen(machine):
+    peers = single_peer_list(machine)
+    first, url = start_with_cache(machine, peers)
+    fill(url)
+    first.wait_for("has evicted")
+    second, _ = start_with_cache(machine, peers)
+
+    first.process.send_signal(signal.SIGSTOP)
+    fill(url)
+
+    second.wait_for("keys from database 1, to keep it within 1 MiB")
+    poll_until(lambda: redis_command(url, "DBSIZE") < 104)

@@ -20,6 +20,7 @@ from typing_extensions import override
 
 from multipaxos.chain.outcomes import Outcome
 from multipaxos.client.atomic.attempt import NonAtomicMethod
+from multipaxos.client.atomic.requests import DATABASE_CLAIM_KEYS
 from multipaxos.client.atomic.runner import AtomicRunner
 from multipaxos.client.atomic.thread_runner import ThreadAtomicRunner
 from multipaxos.client.calls import (
@@ -348,7 +349,9 @@ class AsyncMethods(BaseStore):
         """
         time_left = countdown(timeout_seconds)
         pattern = escape_pattern(*to_strings([prefix])) + "*"
-        keys = await self._execute_typed(("KEYS", pattern), time_left(), tuple)
+        listed = await self._execute_typed(("KEYS", pattern), time_left(), tuple)
+        # Clearing a dict must not remove a database's protection from eviction.
+        keys = [key for key in listed if key not in DATABASE_CLAIM_KEYS]
         deleted = 0
         for start in range(0, len(keys), KEYS_PER_DELETE):
             batch = keys[start : start + KEYS_PER_DELETE]

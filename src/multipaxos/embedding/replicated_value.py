@@ -6,7 +6,6 @@ effect). The server's driver is the component that performs the protocol's I/O.
 """
 
 import json
-import logging
 import sys
 import warnings
 from collections import deque
@@ -71,11 +70,10 @@ from multipaxos.runtime.ports import (
 )
 from multipaxos.runtime.server import Server
 from multipaxos.system.clock import boot_seconds
+from multipaxos.system.fork_safe_log import log
 from multipaxos.system.forking import ForkedChildren, check_for_fork, reset_after_fork
 from multipaxos.system.platforms import IS_WINDOWS
 from multipaxos.text_file import user_path
-
-_log = logging.getLogger("multipaxos")
 
 RETRY_SECONDS_MAX = 0.1
 """The longest random delay before a request that found the server busy is retried."""
@@ -285,13 +283,13 @@ class ReplicatedValue(AsyncMethods):
             supervisor.cancel()
 
     def _halt_on_exception(self, server: Server) -> None:
-        _log.exception("server %s: an unexpected error", self.options.uid)
+        log.exception("server %s: an unexpected error", self.options.uid)
         if not server.driver.halted:
             server.halt_after_error(sys.exception())
 
     def _warn(self, notice: str) -> None:
         notice = add_options_to_commands(notice, {"--config": self.options.config.path})
-        _log.warning("server %s: %s", self.options.uid, notice)
+        log.warning("server %s: %s", self.options.uid, notice)
 
     async def wait_until_ready(self, timeout_seconds: float | None = None) -> None:
         """

@@ -15,10 +15,11 @@ Reading order:
    ``status_reporter`` writes its status file.
 5. ``directory``: the files and locks through which all these processes cooperate.
    ``generated_files`` writes the configuration and the keys, ``tls`` opens connections, and
-   ``log_forwarding`` copies the server's warnings to the application's log, via ``fork_safe_log``.
+   ``log_forwarding`` copies the server's warnings to the application's log.
 6. ``readiness``: the check behind ``multipaxos ready``, a startup probe for rolling deployments.
 7. For ``redis_url``, which returns an address for plain Redis clients, ``proxy_supervisor`` keeps
-   our Redis proxy running in a second background process, ``proxy``. ``eviction`` deletes keys to
-   keep a database that serves as a cache within its size limit.
+   our Redis proxy running in a second background process, ``proxy``. ``databases`` has a thread for
+   each database in use. Over a ``proxy_connection``, the thread does a cache's ``eviction``, or
+   keeps the ``claims`` that protect other data from eviction.
 8. ``isolated_cluster``: the private cluster of a test run.
 """

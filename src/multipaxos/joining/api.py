@@ -122,7 +122,8 @@ def redis_url(
     *database* is 1 to 15, because database 0 holds the store's replicated dicts and locks.
 
     *cache_mib* declares the database a cache: while it is larger than that, arbitrary keys are
-    deleted from it, with or without a timeout. By default, nothing is evicted.
+    deleted from it, with or without a timeout. Without *cache_mib*, this process claims the
+    database, and no process evicts from it until about ten minutes after this one has ended.
 
     Raises BadArgumentError, also if an earlier call gave this database another *cache_mib*.
     """

@@ -17,7 +17,7 @@ directory of the server ``app-0`` holds:
 - ``cluster.key``, ``ca.pem`` and ``replica.pem``: derived from the secrets. They do not expire.
 - ``secret``: the generated secret, if none was given.
 - ``server.log``, ``server.log.1`` and ``server.note``: the log and the status file.
-- ``join.lock``, ``proxy.lock`` and ``cache.lock``: the lock files.
+- ``join.lock``, ``proxy.lock`` and ``cache-N.lock``: the lock files.
 
 On Linux, ``join`` writes nothing elsewhere. A client's directory need not be writable, except for
 ``redis_url``.
@@ -45,6 +45,7 @@ FIRST_IN_USE_BYTE = 2
 FINGERPRINT_BYTES = 7
 """The size of the settings' hash (fingerprint). As a file offset, it must be well below 2**63."""
 
+DEFAULT_LOCAL_DIRECTORY = ".multipaxos"
 CONFIG_FILE = "cluster.toml"
 LOG_FILE = "server.log"
 STATUS_FILE = "server.note"
@@ -52,8 +53,8 @@ OWNER_FILE = "replica"
 """Holds the address of the replica to which the directory belongs."""
 PROXY_LOCK_FILE = "proxy.lock"
 """The lock file of the local Redis proxy. It has the same layout as the server's lock file."""
-CACHE_LOCK_FILE = "cache.lock"
-"""A lock file with a byte for each Redis database. The holder evicts keys from that database."""
+CACHE_LOCK_FILE = "cache-{database}.lock"
+"""The lock file through which processes take turns at evicting keys from a database."""
 CERTIFICATE_FILE = "replica.pem"
 """The server's certificate and key. Each start of the server makes new ones."""
 STOPPED_SUFFIX = ".stopped"

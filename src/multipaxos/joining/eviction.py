@@ -1,193 +1,150 @@
 """
-Evicts keys from a database that the application has declared a cache.
+Chooses and deletes keys, to keep a database that serves as a cache within its size.
 
-The application's instances form their own cluster (``multipaxos.join``). It declares a cache when
-it asks for the URL for its Redis client: ``redis_url(cache_mib=...)``.
-
-The evictor is a thread in the application, and an ordinary client of the local Redis proxy. So the
-cluster knows nothing of caches, and eviction ends with the last process that asks for it. A file
-lock lets one process of each application instance (replica) do the work. The application may fork
-at any moment, so the thread uses neither TLS nor this package's client.
+Eviction takes only ordinary commands. So the cluster knows nothing of caches, and eviction ends
+with the last process that asks for it.
 """
 
-import logging
-import socket
-from collections.abc import Callable
-from contextlib import suppress
-from functools import partial
+from collections.abc import Iterator
+from heapq import nlargest
 from math import ceil
-from pathlib import Path
 from random import Random
-from typing import Any
+from typing import NamedTuple
 
-import hiredis
-
-from multipaxos.client.wire import encode_resp
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.directory import CACHE_LOCK_FILE, ByteLocks
-from multipaxos.joining.fork_safe_log import log
-from multipaxos.joining.generated_files import proxy_passwords
-from multipaxos.joining.settings import JoinSettings
-from multipaxos.system.clock import boot_seconds
-from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
+from multipaxos.joining.claims import check_unclaimed, run_unless_claimed
+from multipaxos.joining.proxy_connection import Pipeline
+from multipaxos.machines.keyspace.quota import ENTRY_BYTES
 
-POLL_SECONDS = 0.2
-TIMEOUT_SECONDS = 10.0
-WARN_AFTER_SECONDS = 30.0
-"""How long eviction must keep failing before a warning is logged."""
 KEYS_PER_ROUND_MAX = 8000
 """The most keys in one DEL. With far fewer, eviction could not keep up with many writers."""
 EXTRA_EVICTION_FRACTION = 0.02
 """A round may delete this fraction of the keys beyond the excess, so that rounds are rare."""
-READ_BYTES = 2**16
+STRING_BYTES_MAX = 22 * 2**20
+"""What the quota charges for the largest binary string."""
+SAMPLE_KEYS = 64
+EXPLAINED_FRACTION_MIN = 2 / 3
+"""If typical keys account for less of a cache's size than this, it may hold an oversized value."""
+MEASURED_KEYS_PER_SCAN = 1000
 
 
-def evict_some(call: Callable[..., Any], *, database: int, cursor: int, bytes_max: float) -> int:
-    """
-    Delete some keys if *database* is too large, and return the cursor for the next round.
+class CacheUsage(NamedTuple):
+    """The size of a database, as the quota charges it."""
 
-    *call* runs a command in that database. Raises ConfigError if the server is too old.
-    """
-    lines = call("INFO", "keyspace", "memory", "multipaxos").decode().splitlines()
-    fields = dict(line.split(":", 1) for line in lines if ":" in line)
-    if f"db{database}" not in fields:
-        return cursor
-    if f"database_{database}_bytes" not in fields:
-        raise ConfigError("servers before release 0.12.0 do not report the size of a database")
-    size = int(fields[f"database_{database}_bytes"])
-    if size <= bytes_max:
-        return cursor
+    size: int = 0
+    key_count: int = 0
+    is_cluster_half_full: bool = False
 
-    keys_field, _, _ = fields[f"db{database}"].partition(",")
-    key_count = int(keys_field.removeprefix("keys="))
-    excess_keys = key_count * (size - bytes_max) / size
-    # A busy server is slow to SCAN many small keys, and the other databases need free space.
-    is_far_behind = size > 2 * bytes_max and excess_keys > KEYS_PER_ROUND_MAX
-    is_half_full = int(fields["used_memory_dataset"]) > int(fields["maxmemory"]) / 2
-    if is_far_behind and is_half_full:
-        call("FLUSHDB")
-        return cursor
-
-    # Only half of the excess, because the other replicas evict at the same time.
-    count = min(ceil(excess_keys / 2 + EXTRA_EVICTION_FRACTION * key_count), KEYS_PER_ROUND_MAX)
-    next_cursor, keys = call("SCAN", cursor, "COUNT", count)
-    # Earlier rounds have left the keys unevenly spread, so SCAN may return far too many.
-    if len(keys) > count:
-        keys = Random(cursor).sample(keys, count)
-    if keys:
-        call("DEL", *keys)
-    return int(next_cursor)
-
-
-class CacheDatabases:
-    """The databases that this process has declared as caches, and their evictors."""
-
-    def __init__(self, directory: Path) -> None:
-        self._locks = ByteLocks(directory, CACHE_LOCK_FILE)
-        self._sizes_mib: dict[int, float | None] = {}
-        self._evictors: dict[int, Evictor] = {}
-
-    def declare(self, database: int, cache_mib: float | None) -> None:
-        """Record whether *database* is a cache. Raises ConfigError if an earlier call disagrees."""
-        declared_mib = self._sizes_mib.setdefault(database, cache_mib)
-        if declared_mib != cache_mib:
-            raise ConfigError(
-                f"redis_url got cache_mib={declared_mib} for database {database}, and now "
-                f"cache_mib={cache_mib}. A cache loses keys, so give it a database of its own"
-            )
-
-    def start(self, settings: JoinSettings) -> None:
-        """Start an evictor for each cache that has none."""
-        for database, size_mib in self._sizes_mib.copy().items():
-            if size_mib is None or settings.is_server_disabled:
-                continue
-            evictor = Evictor(settings, self._locks, database=database, size_mib=size_mib)
-            if self._evictors.setdefault(database, evictor) is evictor:
-                with suppress(RuntimeError):  # Python is exiting.
-                    start_daemon(evictor.run)
-
-    def restart(self, settings: JoinSettings) -> None:
-        """Replace the evictors, after a fork or a change of the *settings*."""
-        self._stop()
-        self.start(settings)
-
-    def clear(self) -> None:
-        """Stop evicting, and forget the declarations."""
-        self._sizes_mib = {}
-        self._stop()
-
-    def _stop(self) -> None:
-        evictors = self._evictors
-        self._evictors = {}
-        for evictor in evictors.values():
-            evictor.is_stopped = True
+    @property
+    def value_bytes(self) -> int:
+        """The size of the names and values, without the fixed charge for each key."""
+        return self.size - self.key_count * ENTRY_BYTES
 
 
 class Evictor:
-    """Evicts from one database, while this process holds that database's byte of the lock file."""
+    """Keeps *database* near *bytes_max*. It scans for victims from *cursor* on."""
 
-    def __init__(
-        self, settings: JoinSettings, locks: ByteLocks, *, database: int, size_mib: float
-    ) -> None:
-        self.is_stopped = False
-        self._address = settings.proxy_address.endpoint
-        self._password = proxy_passwords(settings)[0]
-        self._locks = locks
+    def __init__(self, *, database: int, bytes_max: float, cursor: int) -> None:
         self._database = database
-        self._bytes_max = size_mib * 2**20
-        # Start at random, or workers that are often replaced would always evict the same keys.
-        self._cursor = Random().getrandbits(32)
-        self._warn_at: float | None = boot_seconds() + WARN_AFTER_SECONDS
-        # Bind these now: if gevent monkey-patches them later, a native thread needs the originals.
-        self._sleep = gevent_safe_sleep_function()
-        self._new_socket = socket.socket
+        self._bytes_max = bytes_max
+        self._cursor = cursor
 
-    def run(self) -> None:
-        """Evict until *is_stopped* is set."""
-        while not self.is_stopped:
-            try:
-                if self._take_lock():
-                    self._evict_while_locked()
-                self._warn_at = boot_seconds() + WARN_AFTER_SECONDS
-            except Exception as error:  # noqa: BLE001 - or the cache would grow unnoticed
-                if self._warn_at is not None and boot_seconds() > self._warn_at:
-                    self._warn_at = None
-                    text = f"nothing is evicted from database {self._database}: {error}"
-                    log(logging.WARNING, text)
-            with suppress(OSError):
-                self._locks.release(self._database)
-            self._sleep(POLL_SECONDS)
+    def evict_some(self, pipeline: Pipeline) -> int | None:
+        """
+        Delete some keys, and return their number; None if the database is small enough.
 
-    def _take_lock(self) -> bool:
-        self._locks.open()
-        return self._locks.try_lock(self._database)
+        Raises ConfigError if the database is claimed, or if the server is too old.
+        """
+        usage = self._read_usage(pipeline)
+        excess_bytes = usage.size - self._bytes_max
+        if excess_bytes <= 0:
+            return None
+        check_unclaimed(pipeline, self._database)
 
-    def _evict_while_locked(self) -> None:
-        with self._new_socket() as connection:
-            connection.settimeout(TIMEOUT_SECONDS)
-            connection.connect(self._address)
-            call = partial(_call, connection)
-            call("AUTH", self._password)
-            call("SELECT", self._database)
-            while not self.is_stopped and self._take_lock():
-                cursor = self._cursor
-                self._cursor = evict_some(
-                    call, database=self._database, cursor=cursor, bytes_max=self._bytes_max
-                )
-                self._warn_at = boot_seconds() + WARN_AFTER_SECONDS
-                if self._cursor == cursor:
-                    self._sleep(POLL_SECONDS)
+        # A busy server is slow to SCAN many small keys, and the other databases need free space.
+        excess_keys = usage.key_count * excess_bytes / usage.size
+        is_far_behind = excess_bytes > max(self._bytes_max, STRING_BYTES_MAX)
+        if is_far_behind and excess_keys > KEYS_PER_ROUND_MAX and usage.is_cluster_half_full:
+            return usage.key_count if run_unless_claimed(pipeline, ("FLUSHDB",)) else 0
+
+        # Only half of the excess, because the other replicas evict at the same time.
+        count = ceil(excess_keys / 2 + EXTRA_EVICTION_FRACTION * usage.key_count)
+        victims = self._choose_victims(pipeline, min(count, KEYS_PER_ROUND_MAX))
+        if victims and self._may_hold_oversized_key(pipeline, usage, victims[:SAMPLE_KEYS]):
+            victims = self._find_oversized_keys(pipeline, usage) or victims
+            if self._read_usage(pipeline).size <= self._bytes_max:
+                return None  # Another replica has evicted enough during the search.
+        return _delete(pipeline, victims)
+
+    def _read_usage(self, pipeline: Pipeline) -> CacheUsage:
+        (info,) = pipeline(("INFO", "keyspace", "memory", "multipaxos"))
+        fields = dict(line.split(":", 1) for line in info.decode().splitlines() if ":" in line)
+        if f"db{self._database}" not in fields:
+            return CacheUsage()
+        if f"database_{self._database}_bytes" not in fields:
+            raise ConfigError("servers before release 0.12.0 do not report the size of a database")
+        keys_field, _, _ = fields[f"db{self._database}"].partition(",")
+        return CacheUsage(
+            size=int(fields[f"database_{self._database}_bytes"]),
+            key_count=int(keys_field.removeprefix("keys=")),
+            is_cluster_half_full=int(fields["used_memory_dataset"]) > int(fields["maxmemory"]) / 2,
+        )
+
+    def _may_hold_oversized_key(
+        self, pipeline: Pipeline, usage: CacheUsage, sample: list[bytes]
+    ) -> bool:
+        """Judge by a *sample*, because measuring all keys could not keep up with the writers."""
+        if usage.value_bytes <= self._bytes_max:
+            return False
+        *sizes, largest = sorted(size for _, size in _measure(pipeline, sample))
+        # The largest key is left out, because it could make the estimate far too high.
+        estimate = usage.key_count * (ENTRY_BYTES + sum(sizes) / len(sample))
+        return self._is_oversized(largest) or estimate < EXPLAINED_FRACTION_MIN * usage.size
+
+    def _find_oversized_keys(self, pipeline: Pipeline, usage: CacheUsage) -> list[bytes]:
+        """
+        Return the keys to evict first, so that a value that cannot fit does not displace the rest.
+
+        The search ends once the unmeasured keys would fit into the cache together, because none of
+        them can then be larger than the cache.
+        """
+        unmeasured_bytes = usage.value_bytes
+        sizes: dict[bytes, int] = {}
+        for key, size in _measure_all(pipeline):
+            if self._is_oversized(size):
+                return [key]
+            sizes[key] = size
+            unmeasured_bytes -= size
+            is_overfull_anyway = usage.value_bytes - unmeasured_bytes > 2 * self._bytes_max
+            if unmeasured_bytes <= self._bytes_max or is_overfull_anyway:
+                return []
+        # The keys do not explain the size, perhaps because the value is being replaced.
+        return nlargest(ceil(EXTRA_EVICTION_FRACTION * len(sizes)), sizes, key=sizes.__getitem__)
+
+    def _is_oversized(self, size: int) -> bool:
+        # Half, because a binary value is charged more than its length.
+        return size > self._bytes_max / 2
+
+    def _choose_victims(self, pipeline: Pipeline, count: int) -> list[bytes]:
+        ((next_cursor, keys),) = pipeline(("SCAN", self._cursor, "COUNT", count))
+        self._cursor = int(next_cursor)
+        # Earlier rounds have left the keys unevenly spread, so SCAN may return far too many.
+        return Random(self._cursor).sample(keys, min(count, len(keys)))
 
 
-def _call(connection: socket.socket, *command: str | bytes | int) -> Any:
-    """Return the reply to *command*. Raises OSError or hiredis.ReplyError."""
-    connection.sendall(encode_resp(*command))
-    reader = hiredis.Reader()
-    while (reply := reader.gets()) is False:
-        received = connection.recv(READ_BYTES)
-        if not received:
-            raise ConnectionError("the proxy has closed the connection")
-        reader.feed(received)
-    if isinstance(reply, hiredis.ReplyError):
-        raise reply
-    return reply
+def _measure_all(pipeline: Pipeline) -> Iterator[tuple[bytes, int]]:
+    cursor = None
+    while cursor != b"0":
+        ((cursor, keys),) = pipeline(("SCAN", cursor or 0, "COUNT", MEASURED_KEYS_PER_SCAN))
+        yield from _measure(pipeline, keys)
+
+
+def _measure(pipeline: Pipeline, keys: list[bytes]) -> list[tuple[bytes, int]]:
+    """Return each of *keys* with the length of its name and its value."""
+    sizes = pipeline(*(("MEMORY", "USAGE", key) for key in keys))
+    return [(key, size or 0) for key, size in zip(keys, sizes, strict=True)]
+
+
+def _delete(pipeline: Pipeline, keys: list[bytes]) -> int:
+    results = run_unless_claimed(pipeline, ("DEL", *keys)) if keys else None
+    return int(results[0]) if results else 0

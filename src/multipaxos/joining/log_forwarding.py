@@ -9,7 +9,7 @@ import logging
 from pathlib import Path
 
 from multipaxos.joining.directory import LOG_FILE, ByteLocks, write_file
-from multipaxos.joining.fork_safe_log import log
+from multipaxos.system.fork_safe_log import log
 from multipaxos.system.native import native
 
 LOG_BYTES_MAX = 2**20
@@ -62,4 +62,4 @@ def _forward_line(line: str) -> None:
         level = logging.ERROR
         text = line
     if level is not None:
-        log(level, text)
+        log.log(level, "%s", text)

@@ -7,16 +7,15 @@ After a reload with other settings or secrets, the old proxy serves until it end
 closed for a moment.
 """
 
-import logging
 import time
 from math import inf
 from pathlib import Path
 
 from multipaxos.joining.directory import PROXY_LOCK_FILE, ByteLocks
-from multipaxos.joining.fork_safe_log import log
 from multipaxos.joining.launch import launch_proxy
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.clock import boot_seconds
+from multipaxos.system.fork_safe_log import log
 from multipaxos.system.native import native
 
 START_TIMEOUT_SECONDS = 20.0
@@ -80,4 +79,4 @@ class ProxySupervisor:
         except OSError as error:
             if str(error) != self._last_logged_error:
                 self._last_logged_error = str(error)
-                log(logging.WARNING, f"this process cannot start the proxy of redis_url: {error}")
+                log.warning("this process cannot start the proxy of redis_url: %s", error)

@@ -20,7 +20,7 @@ from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
 from multipaxos.configuration.config import SERVERS_MAX, Config
 from multipaxos.configuration.validation import config_problems
-from multipaxos.joining.directory import FINGERPRINT_BYTES
+from multipaxos.joining.directory import DEFAULT_LOCAL_DIRECTORY, FINGERPRINT_BYTES
 from multipaxos.joining.peer_list import (
     PEER_PORT_OFFSET,
     PROXY_PORT_OFFSET,
@@ -40,7 +40,6 @@ StringOrList: TypeAlias = str | Sequence[str]
 
 CLUSTER_NAME = JOIN_CLUSTER_NAME
 """The name of every joined cluster. Their secrets keep the clusters apart."""
-DEFAULT_LOCAL_DIRECTORY = ".multipaxos"
 SECRET_LENGTH_MIN = 32
 GENERATE_SECRET_HINT = 'generate one with: python -c "import secrets; print(secrets.token_hex(32))"'  # noqa: S105
 ENVIRONMENT_VARIABLES = {
@@ -174,6 +173,11 @@ def read_settings(
         is_server_disabled=_is_stopped(),
         release="" if is_frozen() else version("multipaxos"),
     )
+
+
+def is_isolated() -> bool:
+    """Return whether this process belongs to a test run that has a private cluster."""
+    return bool(isolated_port_and_directory)
 
 
 def _isolated_settings(port: str, directory: str) -> JoinSettings:

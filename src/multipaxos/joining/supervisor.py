@@ -20,6 +20,7 @@ from weakref import WeakSet
 
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.configuration.address import ConfigError
+from multipaxos.joining.databases import UsedDatabases
 from multipaxos.joining.directory import (
     LOG_FILE,
     LOG_FORWARDER_LOCK_BYTE,
@@ -28,8 +29,6 @@ from multipaxos.joining.directory import (
     network_namespace_id,
     read_status,
 )
-from multipaxos.joining.eviction import CacheDatabases
-from multipaxos.joining.fork_safe_log import log
 from multipaxos.joining.generated_files import write_files
 from multipaxos.joining.identity import (
     ClientOnly,
@@ -46,6 +45,7 @@ from multipaxos.joining.peer_list import Entry, format_entries
 from multipaxos.joining.proxy_supervisor import ProxySupervisor
 from multipaxos.joining.settings import DISABLE_SERVER_VARIABLE, JoinSettings
 from multipaxos.system.clock import boot_seconds
+from multipaxos.system.fork_safe_log import log
 from multipaxos.system.forking import reset_after_fork
 from multipaxos.system.native import native
 from multipaxos.system.threads import gevent_safe_sleep_function
@@ -88,8 +88,7 @@ class Supervisor:
         """The tokens of the threads that have not exited yet."""
         self._child_pids: list[int] = []
         self._proxy = ProxySupervisor(self._directory)
-        self._caches = CacheDatabases(self._directory)
-        """Evicts keys from the Redis databases that the application uses as caches."""
+        self._databases = UsedDatabases()
         self._has_server = False
         self._is_log_forwarder = False
         self._has_launched = False
@@ -122,10 +121,10 @@ class Supervisor:
         except OSError:
             pass  # The store works without a disk. The thread tries again, and logs the reason.
         if not self._is_used():
-            self._caches.clear()
+            self._databases.clear()
         if settings != self._settings:
             self._apply_settings(settings)
-            self._caches.restart(settings)
+            self._databases.restart(settings)
         self._pools.add(pool)
         self._newest_pool = pool
         self._start_thread()
@@ -137,9 +136,9 @@ class Supervisor:
 
     def start_proxy(self, database: int, cache_mib: float | None) -> JoinSettings:
         """Keep our local Redis proxy running, and return its settings. Raises ConfigError."""
-        self._caches.declare(database, cache_mib)
+        self._databases.declare(database, cache_mib)
         self._proxy.start(self._settings)
-        self._caches.start(self._settings)
+        self._databases.start(self._settings)
         return self._settings
 
     def stop(self) -> None:
@@ -158,7 +157,7 @@ class Supervisor:
         self._is_log_forwarder = False
         if self._is_used():
             self._start_thread()
-            self._caches.restart(self._settings)
+            self._databases.restart(self._settings)
 
     def explain_outage(self) -> str:
         """Return what may be wrong with this replica, for the error message of a failed call."""
@@ -256,7 +255,7 @@ class Supervisor:
         self._locks.mark_in_use(None)
         self._locks.release(LOG_FORWARDER_LOCK_BYTE)
         self._is_log_forwarder = False
-        self._caches.clear()
+        self._databases.clear()
         return self._proxy.disable() and not self._child_pids
 
     def _handle_server_start_or_exit(self) -> None:
@@ -343,7 +342,7 @@ class Supervisor:
         """
         if (self._is_log_forwarder or from_any_process) and message not in self._logged_messages:
             self._logged_messages.add(message)
-            log(level, message)
+            log.log(level, "%s", message)
 
 
 def _is_other_network_namespace(namespace_id: int) -> bool:

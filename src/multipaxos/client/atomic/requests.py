@@ -37,6 +37,10 @@ for the servers to keep.
 """
 
 RESERVATION_SUFFIX = ":multipaxos-claim"
+DATABASE_CLAIM_KEYS = tuple(
+    f"multipaxos/database-{database}{RESERVATION_SUFFIX}" for database in range(16)
+)
+"""The keys of :mod:`multipaxos.joining.claims`, by database. They look like reservations."""
 RESERVED_KEY_CHARACTERS_MAX = 1000
 """A reservation's name has only this much of its key, so that it is never too long."""
 COMPARED_CHARACTERS_MAX = 256

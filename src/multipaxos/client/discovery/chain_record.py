@@ -11,7 +11,6 @@ until the first recovery or restore.
 """
 
 import json
-import logging
 import os
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache
@@ -22,6 +21,7 @@ from typing import Any, TypeAlias, TypeVar
 from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.configuration.address import Address
 from multipaxos.system.files import atomic_file, make_directory
+from multipaxos.system.fork_safe_log import log
 
 T = TypeVar("T")
 
@@ -228,7 +228,7 @@ def _read_json(path: Path, convert: Callable[[Any], T]) -> T | None:
 
 @cache
 def _warn_once(path: Path, reason: str) -> None:
-    logging.getLogger("multipaxos").warning(
+    log.warning(
         "Cannot read %s: %s. Without it, this client may use a chain that was given up.",
         path,
         reason,

@@ -61,7 +61,7 @@ def simulate_recipes(printer: Printer, *, seed: int, runs: int, jobs: int, bug: 
 def run_seed(task: tuple[int, str | None]) -> RecipeRunReport:
     """Simulate one run. *task* is its seed, and the name of the bug to inject or None."""
     seed, bug_name = task
-    log.addHandler(_NULL_HANDLER)
+    log.logger.addHandler(_NULL_HANDLER)
     bug = None if bug_name is None else RECIPE_BUGS[bug_name]
     with closing(RecipeRun(seed, bug)) as run:
         try:

@@ -37,6 +37,7 @@ from multipaxos.machines.texts.patterns import escape_pattern
 from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter, EventLike
 from multipaxos.system.clock import boot_seconds, wall_milliseconds
+from multipaxos.system.fork_safe_log import ForkSafeLogger
 from multipaxos.system.forking import reset_after_fork
 
 A = TypeVar("A")
@@ -57,7 +58,7 @@ pool is larger, so a lease renewal in the background never waits for a connectio
 CONCURRENT_JOBS_MAX = 4
 """The maximum number of background jobs that send requests to one store at a time."""
 
-log = logging.getLogger("multipaxos.recipes")
+log = ForkSafeLogger(logging.getLogger("multipaxos.recipes"))
 
 JobFunction: TypeAlias = Callable[["RecipeCall"], Coroutine[Any, Any, None]]
 

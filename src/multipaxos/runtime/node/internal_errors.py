@@ -7,7 +7,7 @@ from traceback import walk_tb
 
 from multipaxos.machines import internal_errors
 from multipaxos.machines.guard import format_traceback
-from multipaxos.runtime.node.operator_log import LOGGER
+from multipaxos.system.fork_safe_log import log
 
 ALARM_SECONDS = 900
 """How long after the newest internal error the operator is still alerted to it."""
@@ -68,4 +68,4 @@ class InternalErrors:
         fields = {"traceback": traceback}
         extra = {"server": self._uid, "event": "internal error", "text": text, "fields": fields}
         subject = "proxy" if self._uid is None else f"server {self._uid}"
-        LOGGER.error("%s: %s:\n%s", subject, text, traceback, extra=extra)
+        log.error("%s: %s:\n%s", subject, text, traceback, extra=extra)

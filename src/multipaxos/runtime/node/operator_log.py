@@ -17,6 +17,7 @@ from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.successor_chains import predecessor_of
 from multipaxos.machines.charter import Charter
+from multipaxos.system.fork_safe_log import log
 from multipaxos.trace import printable
 
 LOGGER = logging.getLogger("multipaxos")
@@ -257,4 +258,4 @@ class OperatorLog:
         uid = self._replica.uid
         text = printable(text)
         extra = {"server": uid, "event": event, "text": text, "fields": fields}
-        LOGGER.log(level, "server %s: %s", uid, text, extra=extra)
+        log.log(level, "server %s: %s", uid, text, extra=extra)

@@ -137,7 +137,7 @@ class RecipeRun(RandomRun):
 
     @override
     def _run_safety_phase(self) -> None:
-        log.addFilter(self._record_warning)
+        log.logger.addFilter(self._record_warning)
         for _ in range(self._rng.randint(2, 5)):
             self._start_program()
         for at in self._random_times(self._rng.choice((0, 0, 2))):
@@ -204,7 +204,7 @@ class RecipeRun(RandomRun):
 
     def close(self) -> None:
         """End all programs, whose tasks would otherwise be left suspended."""
-        log.removeFilter(self._record_warning)
+        log.logger.removeFilter(self._record_warning)
         for program in (*self.programs, self._operator):
             program.die()
 

@@ -1,0 +1,233 @@
+"""
+The databases that a process uses through ``redis_url``, each with a background thread.
+
+The thread of a cache evicts keys. The thread of any other database keeps a claim on it.
+"""
+
+import time
+from abc import ABC, abstractmethod
+from contextlib import suppress
+from functools import cache
+from math import inf
+from pathlib import Path
+from random import Random
+
+import hiredis
+from typing_extensions import override
+
+from multipaxos.configuration.address import ConfigError
+from multipaxos.joining.claims import RENEWAL_SECONDS, ClaimedError, claim, renew_claim
+from multipaxos.joining.directory import CACHE_LOCK_FILE, ByteLocks
+from multipaxos.joining.eviction import Evictor
+from multipaxos.joining.proxy_connection import ProxyConnector
+from multipaxos.joining.settings import JoinSettings, is_isolated
+from multipaxos.system.clock import boot_seconds
+from multipaxos.system.fork_safe_log import log
+from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
+
+POLL_SECONDS = 0.2
+RETRY_SECONDS = 0.5
+FIRST_EVICTION_DELAY_SECONDS = 3.0
+"""How long a new cache waits once it has reached the cluster, so that claims arrive first."""
+TURN_SECONDS = 5.0
+"""How long one process evicts for its replica, and so how long a frozen process delays eviction."""
+WARN_AFTER_SECONDS = 30.0
+"""How long eviction must keep failing before a warning is logged."""
+LOG_INTERVAL_SECONDS = 600.0
+"""The least time between two warnings, or between two counts of evicted keys."""
+
+
+class UsedDatabases:
+    """The databases that this process has declared, and their threads."""
+
+    def __init__(self) -> None:
+        self._sizes_mib: dict[int, float | None] = {}
+        self._threads: dict[int, DatabaseThread] = {}
+        self._claimed_at: dict[int, float] = {}
+        """A forked child inherits these times, so a fork for each job costs no request."""
+
+    def declare(self, database: int, cache_mib: float | None) -> None:
+        """Record whether *database* is a cache. Raises ConfigError if an earlier call disagrees."""
+        declared_mib = self._sizes_mib.setdefault(database, cache_mib)
+        if declared_mib != cache_mib:
+            raise ConfigError(
+                f"redis_url got cache_mib={declared_mib} for database {database}, and now "
+                f"cache_mib={cache_mib}. A cache loses keys, so give it a database of its own"
+            )
+
+    def start(self, settings: JoinSettings) -> None:
+        """Start a thread for each database that has none."""
+        if settings.is_server_disabled:
+            return
+        for database, size_mib in self._sizes_mib.copy().items():
+            thread: DatabaseThread
+            if size_mib is not None:
+                thread = EvictionThread(settings, database, size_mib)
+            elif is_isolated():
+                continue  # A claim would appear in the middle of a test that expects no keys.
+            else:
+                thread = ClaimThread(settings, database, self._claimed_at)
+            if self._threads.setdefault(database, thread) is thread:
+                with suppress(RuntimeError):  # Python is exiting.
+                    start_daemon(thread.run)
+
+    def restart(self, settings: JoinSettings) -> None:
+        """Replace the threads, after a fork or a change of the *settings*."""
+        self._stop()
+        self.start(settings)
+
+    def clear(self) -> None:
+        """Stop the threads, and forget the declarations."""
+        self._sizes_mib = {}
+        self._claimed_at = {}
+        self._stop()
+
+    def _stop(self) -> None:
+        threads = self._threads
+        self._threads = {}
+        for thread in threads.values():
+            thread.is_stopped = True
+
+
+class DatabaseThread(ABC):
+    """The background work for *database*."""
+
+    def __init__(self, settings: JoinSettings, database: int) -> None:
+        self.is_stopped = False
+        self._database = database
+        self._proxy = ProxyConnector(settings)
+        self._sleep = gevent_safe_sleep_function()
+
+    @abstractmethod
+    def run(self) -> None:
+        """Work until *is_stopped* is set."""
+
+
+class ClaimThread(DatabaseThread):
+    """Keeps a claim on *database*, and records the time of each success in *claimed_at*."""
+
+    def __init__(self, settings: JoinSettings, database: int, claimed_at: dict[int, float]) -> None:
+        super().__init__(settings, database)
+        self._claimed_at = claimed_at
+
+    @override
+    def run(self) -> None:
+        while not self.is_stopped:
+            if self._seconds_until_renewal() <= 0:
+                # The supervisor and the proxy report an outage.
+                with suppress(OSError, hiredis.HiredisError):
+                    self._claim()
+            self._sleep(max(RETRY_SECONDS, self._seconds_until_renewal()))
+
+    def _seconds_until_renewal(self) -> float:
+        return self._claimed_at.get(self._database, -inf) + RENEWAL_SECONDS - boot_seconds()
+
+    def _claim(self) -> None:
+        with self._proxy.connect() as pipeline:
+            if self._database in self._claimed_at:
+                renew_claim(pipeline, self._database)
+            else:
+                # Read nothing first, because a short program may exit after its first write.
+                claim(pipeline, self._database)
+        self._claimed_at[self._database] = boot_seconds()
+
+
+class EvictionThread(DatabaseThread):
+    """
+    Evicts from *database*, taking turns with the other processes of the replica.
+
+    Time is divided into turns, and each turn has its own byte of a lock file. So a process that is
+    frozen while it holds a lock blocks only one turn.
+    """
+
+    def __init__(self, settings: JoinSettings, database: int, size_mib: float) -> None:
+        super().__init__(settings, database)
+        self._size_mib = size_mib
+        self._lock_path = settings.directory / CACHE_LOCK_FILE.format(database=database)
+        self._locks = _locks_on(self._lock_path)
+        # Start at random, or workers that are often replaced would always evict the same keys.
+        cursor = Random().getrandbits(32)
+        self._evictor = Evictor(database=database, bytes_max=size_mib * 2**20, cursor=cursor)
+        self._has_awaited_claims = False
+        self._failing_since: float | None = None
+        self._unreported_keys = 0
+        self._next_report_at = self._next_warning_at = -inf
+
+    @override
+    def run(self) -> None:
+        while not self.is_stopped:
+            try:
+                if not self._has_awaited_claims:
+                    self._await_claims()
+                self._try_turn()
+            except Exception as error:  # noqa: BLE001 - or the cache would grow unnoticed
+                self._warn(error)
+                self._sleep(RETRY_SECONDS)
+            self._report()
+
+    def _await_claims(self) -> None:
+        """
+        Delay the replica's first eviction from this database.
+
+        The delay counts from the creation of the lock file. If each process waited for itself,
+        short-lived processes would never evict.
+        """
+        if not self._lock_path.exists():
+            with self._proxy.connect() as pipeline:
+                pipeline(("DBSIZE",))  # A read needs a majority.
+            self._locks.open()
+        age_seconds = max(0.0, time.time() - self._lock_path.stat().st_mtime)
+        self._sleep(max(0.0, FIRST_EVICTION_DELAY_SECONDS - age_seconds))
+        self._has_awaited_claims = True
+
+    def _try_turn(self) -> None:
+        turn = _current_turn()
+        self._locks.open()
+        if not self._locks.try_lock(turn):
+            self._sleep(POLL_SECONDS)
+            return
+        try:
+            self._evict_during(turn)
+        finally:
+            self._locks.release(turn)
+
+    def _evict_during(self, turn: int) -> None:
+        with self._proxy.connect() as pipeline:
+            while not self.is_stopped and _current_turn() == turn:
+                evicted_count = self._evictor.evict_some(pipeline)
+                self._failing_since = None
+                if evicted_count is None:
+                    self._report()
+                    self._sleep(POLL_SECONDS)
+                else:
+                    self._unreported_keys += evicted_count
+
+    def _report(self) -> None:
+        if self._unreported_keys and boot_seconds() >= self._next_report_at:
+            log.info(
+                "this process has evicted %d keys from database %d, to keep it within %g MiB",
+                self._unreported_keys,
+                self._database,
+                self._size_mib,
+            )
+            self._unreported_keys = 0
+            self._next_report_at = boot_seconds() + LOG_INTERVAL_SECONDS
+
+    def _warn(self, error: Exception) -> None:
+        now = boot_seconds()
+        if self._failing_since is None:
+            self._failing_since = now
+        has_lasted = now > self._failing_since + WARN_AFTER_SECONDS
+        if (has_lasted or isinstance(error, ClaimedError)) and now >= self._next_warning_at:
+            self._next_warning_at = now + LOG_INTERVAL_SECONDS
+            log.warning("nothing is evicted from database %d: %s", self._database, error)
+
+
+def _current_turn() -> int:
+    return int(boot_seconds() / TURN_SECONDS)
+
+
+@cache
+def _locks_on(path: Path) -> ByteLocks:
+    """Return the locks on *path*. Its descriptor is never closed, so threads must share it."""
+    return ByteLocks(path.parent, path.name)
