@@ -7,10 +7,14 @@ temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment v
 """
 
 import pytest
+from click.testing import CliRunner
 from tests.live.join_harness import SECRET, Host, machine, poll_until
 from tests.live.test_join import COUNT_STARTS_PROGRAM
 from tests.live.test_join_redis import redis_command
 
+from multipaxos.cli import main
+from multipaxos.cli.cluster_access import connections
+from multipaxos.configuration.config import built_in_config
 from multipaxos.joining.peer_list import parse_entry
 
 __all__ = ["machine"]
@@ -58,3 +62,33 @@ def test_a_backup_is_restored_where_no_program_has_run(machine):
     machine.start("-m", "multipaxos", "restore", "night.backup", uid, **new_variables).finish()
 
     machine.start("-c", COUNT_STARTS_PROGRAM, **new_variables).wait_for("count: 2")
+
+
+@pytest.mark.parametrize("shares_port", [True, False])
+def test_commands_point_out_the_cluster_that_runs_in_their_folder(
+    machine, monkeypatch, shares_port
+):
+    port = machine.free_port()
+    program = machine.start("-c", COUNT_STARTS_PROGRAM, peers=f"localhost:{port}")
+    program.wait_for("count: 1")
+    built_in = built_in_config(servers=1, client_port=port if shares_port else machine.free_port())
+    monkeypatch.setattr(connections, "built_in_config", lambda: built_in)
+    monkeypatch.chdir(machine.folder)
+    advice = "--config .multipaxos/cluster.toml"
+
+    for command in ("status", "schedules", "locks", "members"):
+        result = CliRunner().invoke(main, f"{command} --timeout 0.1")
+        assert (result.exit_code, advice in result.output) == (1, True)
+        assert "rediss" not in result.output
+        assert CliRunner().invoke(main, f"{command} --timeout 100 {advice}").exit_code == 0
+    program.kill()
+    machine.kill_server()
+
+    assert advice not in CliRunner().invoke(main, "status --timeout 0.1").output
+
+
+@pytest.mark.parametrize(
+    "command, is_named", [("status", True), ("restore", True), ("server", False)]
+)
+def test_the_help_names_the_variables_if_the_command_reads_them(command, is_named):
+    assert ("MULTIPAXOS_PEERS" in CliRunner().invoke(main, [command, "--help"]).output) == is_named

@@ -18,7 +18,7 @@ from multipaxos.cli.framework.atomic_files import write_atomically
 from multipaxos.cli.framework.entry_point import BadInputError, as_bad_input
 from multipaxos.cli.framework.parameters import (
     FILE,
-    config_option,
+    config_or_join_option,
     machine_option,
     require_server,
     state_dir_option,
@@ -73,7 +73,7 @@ REPLACEMENT_MESSAGE = (
 )
 @state_dir_option
 @login_options
-@config_option
+@config_or_join_option
 def restore(
     path: Path,
     uid: str,

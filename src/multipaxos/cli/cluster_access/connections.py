@@ -8,7 +8,10 @@ from typing import Any
 
 import click
 
-from multipaxos.cli.cluster_access.join_variables import config_from_join_variables
+from multipaxos.cli.cluster_access.join_variables import (
+    config_from_join_variables,
+    point_out_local_join,
+)
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.parameters import F, FilePath, ParsedType, option
 from multipaxos.client import BadArgumentError
@@ -90,6 +93,8 @@ def client_config(
         config = load(path, reads_password=password_file is None)
     if config is None:
         config = built_in_config()
+        if allows_join_variables:
+            point_out_local_join(config)
     tls = _tls_files(config.tls, config.patroni)
     user = login.get("user", config.client_user)
     password = config.client_password

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.framework.parameters import is_given
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.config import Config
+from multipaxos.configuration.config import Config, load_config
 from multipaxos.configuration.server_defaults import ServerDefaults
 from multipaxos.configuration.tls_files import TlsFiles
 
@@ -41,6 +41,32 @@ def config_from_join_variables(path: Path | None) -> Config | None:
 def uses_join_variables() -> bool:
     """Return whether this command has found its cluster through the environment variables."""
     return JOINED_CONFIG in click.get_current_context().meta
+
+
+def point_out_local_join(built_in: Config) -> None:
+    """
+    If a program runs ``join("localhost")`` in this folder, say how to reach its cluster.
+
+    Raises CliFailureError if its server has an address of the *built_in* cluster, which the command
+    was about to ask in vain.
+    """
+    from multipaxos.joining.directory import CONFIG_FILE, DEFAULT_LOCAL_DIRECTORY, ByteLocks
+
+    path = Path(DEFAULT_LOCAL_DIRECTORY, CONFIG_FILE)
+    try:
+        joined = load_config(path)
+        locks = ByteLocks(path.parent)
+        locks.open()
+        if not locks.has_server():
+            return
+    except (ConfigError, OSError):
+        return
+    advice = f"A program in this folder runs a cluster with join. To use it, add --config {path}"
+    ports = {server.client.port for server in joined.servers.values()}
+    if any(server.client.port in ports for server in built_in.servers.values()):
+        raise CliFailureError(f"Nothing was done. {advice}")
+    if not click.get_current_context().params.get("as_json"):
+        click.echo(f"This command asks servers A, B and C. {advice}", err=True)
 
 
 def _is_missing(path: Path | None) -> bool:

@@ -23,7 +23,7 @@ from multipaxos.cli.cluster_access.connections import (
 from multipaxos.cli.cluster_access.failures import report_errors, to_cli_error
 from multipaxos.cli.framework.parameters import (
     F,
-    config_option,
+    config_or_join_option,
     json_option,
     require_server,
     timeout_option,
@@ -256,7 +256,7 @@ def cluster_options(*, timeout: Callable[[F], F], has_json: bool = True) -> Call
                 targets = read_targets(config_path, via, timeout_seconds, as_json=as_json)
                 return command(targets, **command_options)
 
-        decorated = login_options(config_option(with_targets))
+        decorated = login_options(config_or_join_option(with_targets))
         if has_json:
             decorated = json_option(decorated)
         return via_option(timeout(cast("F", decorated)))

@@ -270,13 +270,17 @@ transport_option = option(
     help="How servers send to each other: auto uses UDP for what fits in one packet, and TCP "
     "for the rest.",
 )
-config_option = file_option(
-    "--config",
-    "config_path",
-    type=FilePath(what="file"),
-    envvar=CONFIG_VARIABLE,
-    help="The cluster's configuration, as TOML, or Patroni's YAML. Default: the file that "
-    f"{CONFIG_VARIABLE} names, or else servers A, B and C on this machine.",
+_config_option = partial(
+    file_option, "--config", "config_path", type=FilePath(what="file"), envvar=CONFIG_VARIABLE
+)
+_CONFIG_HELP = (
+    "The cluster's configuration, as TOML, or Patroni's YAML. Default: the file that "
+    f"{CONFIG_VARIABLE} names, or else"
+)
+config_option = _config_option(help=f"{_CONFIG_HELP} servers A, B and C on this machine.")
+config_or_join_option = _config_option(
+    help=f"{_CONFIG_HELP} the cluster of join that MULTIPAXOS_PEERS, MULTIPAXOS_SECRET and "
+    "MULTIPAXOS_STATE_DIR describe, or else servers A, B and C on this machine."
 )
 json_option = option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
 quiet_option = option("--quiet", "is_quiet", is_flag=True, help="Do not print the traffic.")
