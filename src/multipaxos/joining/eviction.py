@@ -109,17 +109,22 @@ class Evictor:
         them can then be larger than the cache.
         """
         unmeasured_bytes = usage.value_bytes
+        ordinary_bytes = 0
         sizes: dict[bytes, int] = {}
+        oversized: list[bytes] = []
         for key, size in _measure_all(pipeline):
-            if self._is_oversized(size):
-                return [key]
             sizes[key] = size
             unmeasured_bytes -= size
-            is_overfull_anyway = usage.value_bytes - unmeasured_bytes > 2 * self._bytes_max
+            if self._is_oversized(size):
+                oversized.append(key)
+            else:
+                ordinary_bytes += size
+            is_overfull_anyway = ordinary_bytes > 2 * self._bytes_max
             if unmeasured_bytes <= self._bytes_max or is_overfull_anyway:
-                return []
-        # The keys do not explain the size, perhaps because the value is being replaced.
-        return nlargest(ceil(EXTRA_EVICTION_FRACTION * len(sizes)), sizes, key=sizes.__getitem__)
+                return oversized
+        # The keys do not explain the size, perhaps because the oversized value is being replaced.
+        few = ceil(EXTRA_EVICTION_FRACTION * len(sizes))
+        return oversized or nlargest(few, sizes, key=sizes.__getitem__)
 
     def _is_oversized(self, size: int) -> bool:
         # Half, because a binary value is charged more than its length.
