@@ -168,8 +168,9 @@ docs: docs-venv  ### put the manual, the story and the lab into build/site, for 
 	@$(BIN)/multipaxos lab --export build/site
 	@$(BIN)/python -m tools.site.join
 
-screenshots: test-venv  ## retake the pictures of the lab, if there is a browser
+screenshots: test-venv  ## retake the pictures of the manual, if there is a browser
 	$(BIN)/python -m tools.screenshots
+	DJANGO_ADMIN_PICTURE=docs/pictures/django-admin.png $(BIN)/pytest tests/browser/test_django_admin.py
 
 lock: build/uv  ## pin the newest versions in requirements/, which every other target installs
 	@sh tools/lock.sh build/uv/bin/uv

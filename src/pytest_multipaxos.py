@@ -2,7 +2,7 @@
 The pytest plugin: a fixture with a temporary server, and the option ``--multipaxos-isolate``.
 
 That option redirects ``multipaxos.join()``, with which a program joins its cluster, to a test
-cluster.
+cluster. The app ``multipaxos.django`` does so without the option.
 
 Every run of pytest loads this plugin, even in projects that do not use multipaxos. Such a project
 may have its own module of that name, so the plugin lives outside the package and imports it lazily.
@@ -10,7 +10,8 @@ may have its own module of that name, so the plugin lives outside the package an
 
 from __future__ import annotations  # pytest 6 does not export the classes in our annotations.
 
-from collections.abc import Callable, Generator, Iterator
+import sys
+from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING
 
 import pytest
@@ -18,7 +19,8 @@ import pytest
 if TYPE_CHECKING:
     from multipaxos import Value  # The client class.
 
-_RESET_PLUGIN_NAME = "multipaxos-isolate"
+running_configs: list[pytest.Config] = []
+"""The runs of pytest that are under way in this process, and have loaded this plugin in time."""
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
@@ -35,13 +37,14 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, object, None]:
     """Isolate ``join`` before any ``conftest.py``, or pytest-django, imports the program."""
+    running_configs.append(early_config)
+    early_config.add_cleanup(lambda: running_configs.remove(early_config))
     if _is_isolation_wanted(early_config):
         from multipaxos import ConfigError  # noqa: PLC0415 - see above
-        from multipaxos.joining.isolated_cluster import IsolatedTestCluster  # noqa: PLC0415
+        from multipaxos.joining.isolated_cluster import private_cluster  # noqa: PLC0415
 
         try:
-            plugin = _ResetPlugin(IsolatedTestCluster().reset)
-            early_config.pluginmanager.register(plugin, _RESET_PLUGIN_NAME)
+            private_cluster()
         except ConfigError as error:
             raise pytest.UsageError(f"--multipaxos-isolate: {error}") from None
     yield
@@ -49,8 +52,17 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None
 
 def pytest_configure(config: pytest.Config) -> None:
     """Abort if this plugin was loaded too late to isolate ``join``."""
-    if _is_isolation_wanted(config) and not config.pluginmanager.has_plugin(_RESET_PLUGIN_NAME):
+    if _is_isolation_wanted(config) and config not in running_configs:
         raise pytest.UsageError("--multipaxos-isolate: load the plugin with -p pytest_multipaxos")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection(session: pytest.Session) -> None:
+    """Add the fixtures that empty the test cluster. By now, pytest-django has loaded the apps."""
+    if "multipaxos.django.apps" in sys.modules:
+        session.config.pluginmanager.register(_DjangoResetPlugin())
+    elif _is_isolation_wanted(session.config):
+        session.config.pluginmanager.register(_ResetPlugin())
 
 
 def _is_isolation_wanted(config: pytest.Config) -> bool:
@@ -62,12 +74,28 @@ def _is_isolation_wanted(config: pytest.Config) -> bool:
 class _ResetPlugin:
     """Empties the test cluster before each test."""
 
-    def __init__(self, reset: Callable[[], None]) -> None:
-        self._reset = reset
-
     @pytest.fixture(autouse=True)
     def _multipaxos_empty(self) -> None:
-        self._reset()
+        from multipaxos.joining.isolated_cluster import private_cluster  # noqa: PLC0415
+
+        private_cluster().reset()
+
+
+class _DjangoResetPlugin:
+    """Empties the test cluster, but keeps what a class has stored in its set-up."""
+
+    def __init__(self) -> None:
+        from multipaxos.django.isolation import ClusterCleaner  # noqa: PLC0415
+
+        self._cleaner = ClusterCleaner()
+
+    @pytest.fixture(autouse=True, scope="class")
+    def _multipaxos_before_class(self) -> None:
+        self._cleaner.before_class()  # A test outside any class counts as a class of its own.
+
+    @pytest.fixture(autouse=True)
+    def _multipaxos_before_test(self) -> None:
+        self._cleaner.before_test()
 
 
 @pytest.fixture

@@ -42,14 +42,6 @@ while True:
         print("error:", error)
     time.sleep(0.3)
 """
-DJANGO_TEST_CASE = """
-from django.test import TestCase
-from hall.shared import seats
-
-class Seats(TestCase):
-    def test_clear(self):
-        seats.clear()
-"""
 
 
 def commands_in_guide(guide):
@@ -65,23 +57,28 @@ def commands_in_guide(guide):
 class GuideProject:
     """The guides' files in a folder, with free ports in place of the documented ports."""
 
-    def __init__(self, machine: Host) -> None:
+    def __init__(self, machine: Host, django_files: dict[str, str] | None = None) -> None:
         self.machine = machine
         self.port = machine.free_port()
         self.peers = f"localhost:{machine.free_port()}"
         machine.start("-m", "django", "startproject", "hall", ".").finish()
         join_files = files_defined_before(blocks_in(JOIN_GUIDE)[-1])
-        django_files = files_defined_before(blocks_in(DJANGO_GUIDE)[-1])
+        django_files = django_files or files_defined_before(blocks_in(DJANGO_GUIDE)[-1])
         for name, text in (join_files | django_files).items():
-            (machine.folder / name).write_text(text)
-        with (machine.folder / "hall/settings.py").open("a") as settings:
-            settings.write(re.search(r"Add `(.*?)` to the end", read(DJANGO_GUIDE))[1])
+            with (machine.folder / name).open("a" if name == "hall/settings.py" else "w") as file:
+                file.write(text)
 
-    def start(self, command: str) -> Program:
-        variable, program, *arguments = shlex.split(command.replace("8000", str(self.port)))
-        assert variable == "MULTIPAXOS_PEERS=localhost"
+    def append(self, name: str, text: str) -> None:
+        with (self.machine.folder / name).open("a") as file:
+            file.write(f"\n{text}\n")
+
+    def start(self, command: str, **variables: str) -> Program:
+        program, *arguments = shlex.split(command.replace("8000", str(self.port)))
+        if program == "MULTIPAXOS_PEERS=localhost":
+            variables["peers"] = self.peers
+            program, *arguments = arguments
         module = [] if program == "python" else ["-m", program]
-        return self.machine.start(*module, *arguments, peers=self.peers)
+        return self.machine.start(*module, *arguments, **variables)
 
     def run_steps(self, steps: Iterable[ConsoleCommand]) -> None:
         """Run the commands, and compare their output with the guide's."""
@@ -126,20 +123,29 @@ def test_the_fastapi_application_works_as_documented(machine):
 
 
 def test_the_django_project_works_as_documented(machine):
+    check_django_project(GuideProject(machine), commands_in_guide(DJANGO_GUIDE)[-1].command, "OK")
+
+
+def test_the_django_project_of_release_0_12_works_unchanged(machine):
+    _, *parts = re.split(r"(?m)^# (\S+\.py)$", read("tests/releases/0.12.0/django-project"))
+    files = dict(zip(parts[::2], parts[1::2], strict=True))
+    files["hall/settings.py"] = "from hall.redis_settings import *"
+    test_command = "pytest --ds hall.settings --multipaxos-isolate -n 2"
+
+    check_django_project(GuideProject(machine, files), test_command, "2 passed")
+
+
+def check_django_project(project, test_command, success):
     """The project's own tests run beside the live application, and must not touch its data."""
-    project = GuideProject(machine)
-    migrate, serve, work, *steps, test = commands_in_guide(DJANGO_GUIDE)
-    project.start(migrate.command).finish()
+    migrate, serve, work, *steps, _ = commands_in_guide(DJANGO_GUIDE)
+    project.start(migrate.command, peers=project.peers).finish()
     web = project.start(serve.command)
     worker = project.start(work.command)
     project.run_steps(steps)
     worker.wait_for("ticket: 7F for Ada")
     worker.kill()
 
-    (machine.folder / "hall/tests.py").write_text(DJANGO_TEST_CASE)
-    for options in ("", "-n 2"):
-        tests = project.start(f"MULTIPAXOS_PEERS=localhost {test.command} {options}")
-        assert "3 passed" in tests.finish()
+    assert success in project.start(test_command, peers=project.peers).finish()
     project.run_steps(steps[-1:])
     check_scheduled_job_survives_worker_kill(project, web)
 
@@ -148,7 +154,7 @@ def test_the_django_project_works_as_documented(machine):
     "command, module",
     [
         ("uvicorn app:app --reload --port 8000", "app.py"),
-        ("python manage.py runserver 8000", "hall/jobs.py"),
+        ("python manage.py runserver 8000", "hall/schedules.py"),
     ],
 )
 def test_a_development_server_reloads(machine: Host, command: str, module: str) -> None:

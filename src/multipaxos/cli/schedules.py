@@ -57,6 +57,13 @@ class ScheduleStatus:
     last_run: RunStatus | None
 
     @property
+    def expression(self) -> str:
+        """The cron expression or the interval."""
+        if self.every_seconds is not None:
+            return f"every {self.every_seconds:.15g} s"
+        return self.cron or UNKNOWN
+
+    @property
     def has_failed(self) -> bool:
         """Whether the last run has raised, or its process has died."""
         return self.last_run is not None and self.last_run.outcome in ("raised", "died")
@@ -85,7 +92,7 @@ def schedules(targets: TargetServers, prefix: str, check: bool) -> None:
     # *targets* holds the servers to contact, from the command line options.
     with connect_for_request(targets, prefix, key=prefix, is_read=True) as store:
         now = run_blocking(ThreadRunner(store).servers_time())
-        statuses = list(read_schedules(store, prefix, now))
+        statuses = list(read_schedules(store, _find_keys(store, prefix), now))
     lines = "\n".join(format_schedules(statuses))
     print_result(targets, lines, done="The schedules were read", schedules=[*map(asdict, statuses)])
     if check and (problems := "; ".join(_problems(statuses, prefix))):
@@ -106,10 +113,13 @@ def _problems(statuses: Sequence[ScheduleStatus], prefix: str) -> Iterator[str]:
             yield f"{schedule.key!r} may be overdue, because its next due time is not recorded"
 
 
-def read_schedules(store: Value, prefix: str, now: float) -> Iterator[ScheduleStatus]:
-    """Yield the schedules under *prefix*, by key. *store* is a client of the cluster."""
+def _find_keys(store: Value, prefix: str) -> list[str]:
     record_keys = store.keys(f"{escape_pattern(prefix)}*{LAST_RUN_SUFFIX}")
-    keys = sorted(key.removesuffix(LAST_RUN_SUFFIX) for key in record_keys)
+    return sorted(key.removesuffix(LAST_RUN_SUFFIX) for key in record_keys)
+
+
+def read_schedules(store: Value, keys: Sequence[str], now: float) -> Iterator[ScheduleStatus]:
+    """Yield the status of each of the schedules *keys* that has a record."""
     for first in range(0, len(keys), SCHEDULES_PER_REQUEST):
         batch = keys[first : first + SCHEDULES_PER_REQUEST]
         # A record and its lock are read together, or a run that has just ended would look dead.
@@ -173,13 +183,10 @@ def format_schedules(statuses: Sequence[ScheduleStatus]) -> list[str]:
 
 
 def _timetable_cells(schedule: ScheduleStatus) -> tuple[str, ...]:
-    expression = schedule.cron or UNKNOWN
-    if schedule.every_seconds is not None:
-        expression = f"every {schedule.every_seconds:.15g} s"
     next_due = format_local_time(schedule.next_due) or UNKNOWN
     if schedule.overdue:
         next_due += " (overdue)"
-    return schedule.key or "-", expression, schedule.zone or UNKNOWN, next_due
+    return schedule.key or "-", schedule.expression, schedule.zone or UNKNOWN, next_due
 
 
 def _run_cells(run: RunStatus | None) -> tuple[str, ...]:

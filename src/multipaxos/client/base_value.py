@@ -47,6 +47,8 @@ class BaseValue:
     _coalescer_type: ClassVar[type[CallCoalescer[Any]]]
     _make_pool: Callable[[], SessionPool] | None = None
     """Set by ``multipaxos.join``, which embeds a server: returns a pool with new connections."""
+    _joins_at_first_use = False
+    """True for Django's store, which must not be used merely because a module is imported."""
 
     def __init__(self, lanes: SessionPool, *, timeout_seconds: float) -> None:
         """
@@ -128,9 +130,14 @@ class BaseValue:
 
     async def _status(self, *, timeout_seconds: Timeout = None) -> dict[str, Any]:
         """Return the status of the server in use, as ``multipaxos status`` shows it."""
+        return await self._query_status(timeout_seconds, avoids_routing=True)
+
+    async def _query_status(
+        self, seconds: Timeout = None, *, avoids_routing: bool
+    ) -> dict[str, Any]:
         request = encode_resp("MULTIPAXOS", "STATUS")
         _, reply = await self._run_in_session(
-            ClientSession.query, request, seconds=timeout_seconds, avoids_routing=True
+            ClientSession.query, request, seconds=seconds, avoids_routing=avoids_routing
         )
         status_json = decode_optional_string(reply)
         if status_json is None:

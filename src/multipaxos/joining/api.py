@@ -41,6 +41,10 @@ For each directory, this process's supervisor, which keeps the background server
 
 Two supervisors of one directory would release each other's file locks.
 """
+_reserved_databases: dict[int, str] = {}
+"""The part of ``multipaxos.django`` that occupies each database."""
+_databases_given_out: set[int] = set()
+"""The databases of all calls of ``redis_url``. Django's settings run before its apps load."""
 
 
 def join(
@@ -127,10 +131,7 @@ def redis_url(
 
     Raises BadArgumentError, also if an earlier call gave this database another *cache_mib*.
     """
-    candidates = list(supervisors.values())  # Copied, because another thread may call join.
-    supervisor = next((candidate for candidate in candidates if candidate.owns_store(store)), None)
-    if supervisor is None:
-        raise BadArgumentError("redis_url needs an open store from join or join_async")
+    supervisor = supervisor_of(store)
     if type(database) is not int or not 1 <= database <= LAST_DATABASE:
         raise BadArgumentError(
             f"database must be a number from 1 to {LAST_DATABASE}, not {database!r}. Database 0 "
@@ -138,6 +139,37 @@ def redis_url(
         )
     if cache_mib is not None and not (type(cache_mib) in (int, float) and 0 < cache_mib < inf):
         raise BadArgumentError(f"cache_mib must be a positive number of MiB, not {cache_mib!r}")
+    _check_not_reserved(database)
+    _databases_given_out.add(database)
+    return start_proxy(supervisor, database, cache_mib)
+
+
+def supervisor_of(store: object) -> Supervisor:
+    """Return the supervisor of a *store* from ``join``. Raises BadArgumentError."""
+    getattr(store, "_pool", None)  # Django's store joins only now.
+    for supervisor in [*supervisors.values()]:  # Copied, because another thread may call join.
+        if supervisor.owns_store(store):
+            return supervisor
+    raise BadArgumentError("redis_url needs an open store from join or join_async")
+
+
+def reserve_databases(parts: Mapping[int, str]) -> None:
+    """Let ``redis_url`` refuse these databases. Raises BadArgumentError if it has given one out."""
+    _reserved_databases.update(parts)
+    for database in _databases_given_out:
+        _check_not_reserved(database)
+
+
+def _check_not_reserved(database: int) -> None:
+    if part := _reserved_databases.get(database):
+        raise BadArgumentError(
+            f"multipaxos.django keeps its {part} in database {database}. Give redis_url another "
+            f"database, or move the {part} with the setting MULTIPAXOS_DATABASES"
+        )
+
+
+def start_proxy(supervisor: Supervisor, database: int, cache_mib: float | None) -> str:
+    """Do the work of :func:`redis_url`, with arguments that are known to be valid."""
     if is_frozen():  # Bundled into an executable, as by PyInstaller.
         raise BadArgumentError("a frozen program has no Python with which to start a proxy")
     with _convert_to_bad_argument_error():

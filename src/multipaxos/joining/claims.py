@@ -28,19 +28,27 @@ class ClaimedError(ConfigError):
     """A cache's database is claimed. The message names the conflict and its cure."""
 
 
-def claim(pipeline: Pipeline, database: int) -> None:
-    """Claim *database* in the name of this process."""
+def claim_commands(database: int) -> list[tuple[str | int, ...]]:
+    """Return a transaction's commands that claim *database* in the name of this process."""
     key = DATABASE_CLAIM_KEYS[database]
     claimant = f"process {os.getpid()} on {socket.gethostname()}"
-    pipeline(
-        ("MULTI",), ("DEL", key), ("SADD", key, claimant), ("EXPIRE", key, CLAIM_SECONDS), ("EXEC",)
-    )
+    return [("DEL", key), ("SADD", key, claimant), ("EXPIRE", key, CLAIM_SECONDS)]
+
+
+def is_renewal_due(seconds_left: int) -> bool:
+    """Return whether a claim with this reply to TTL is missing, or was not renewed recently."""
+    return seconds_left <= CLAIM_SECONDS - RENEWAL_SECONDS
+
+
+def claim(pipeline: Pipeline, database: int) -> None:
+    """Claim *database*."""
+    pipeline(("MULTI",), *claim_commands(database), ("EXEC",))
 
 
 def renew_claim(pipeline: Pipeline, database: int) -> None:
     """Claim *database*, unless another process has just done so."""
     (seconds_left,) = pipeline(("TTL", DATABASE_CLAIM_KEYS[database]))
-    if seconds_left <= CLAIM_SECONDS - RENEWAL_SECONDS:
+    if is_renewal_due(seconds_left):
         claim(pipeline, database)
 
 

@@ -41,14 +41,14 @@ class UsedDatabases:
     """The databases that this process has declared, and their threads."""
 
     def __init__(self) -> None:
-        self._sizes_mib: dict[int, float | None] = {}
+        self.sizes_mib: dict[int, float | None] = {}
         self._threads: dict[int, DatabaseThread] = {}
         self._claimed_at: dict[int, float] = {}
         """A forked child inherits these times, so a fork for each job costs no request."""
 
     def declare(self, database: int, cache_mib: float | None) -> None:
         """Record whether *database* is a cache. Raises ConfigError if an earlier call disagrees."""
-        declared_mib = self._sizes_mib.setdefault(database, cache_mib)
+        declared_mib = self.sizes_mib.setdefault(database, cache_mib)
         if declared_mib != cache_mib:
             raise ConfigError(
                 f"redis_url got cache_mib={declared_mib} for database {database}, and now "
@@ -59,7 +59,7 @@ class UsedDatabases:
         """Start a thread for each database that has none."""
         if settings.is_server_disabled:
             return
-        for database, size_mib in self._sizes_mib.copy().items():
+        for database, size_mib in self.sizes_mib.copy().items():
             thread: DatabaseThread
             if size_mib is not None:
                 thread = EvictionThread(settings, database, size_mib)
@@ -78,7 +78,7 @@ class UsedDatabases:
 
     def clear(self) -> None:
         """Stop the threads, and forget the declarations."""
-        self._sizes_mib = {}
+        self.sizes_mib = {}
         self._claimed_at = {}
         self._stop()
 

@@ -5,11 +5,11 @@ Eviction takes only ordinary commands. So the cluster knows nothing of caches, a
 with the last process that asks for it.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from heapq import nlargest
 from math import ceil
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.claims import check_unclaimed, run_unless_claimed
@@ -40,6 +40,25 @@ class CacheUsage(NamedTuple):
         """The size of the names and values, without the fixed charge for each key."""
         return self.size - self.key_count * ENTRY_BYTES
 
+    def excess_keys(self, bytes_max: float) -> float:
+        """Return how many keys of average size lie beyond *bytes_max*."""
+        return self.key_count * (self.size - bytes_max) / self.size
+
+    def victim_count(self, bytes_max: float) -> int:
+        """Return how many keys one round should evict."""
+        # Only half of the excess, because other processes evict at the same time.
+        count = ceil(self.excess_keys(bytes_max) / 2 + EXTRA_EVICTION_FRACTION * self.key_count)
+        return max(1, min(count, KEYS_PER_ROUND_MAX))
+
+
+def choose_victims(
+    call: Callable[..., Any], cursor: int, count: int, pattern: bytes = b"*"
+) -> tuple[int, list[bytes]]:
+    """Return the next cursor, and up to *count* keys in random order. *call* runs a command."""
+    next_cursor, keys = call("SCAN", cursor, "MATCH", pattern, "COUNT", count)
+    # Earlier rounds have left the keys unevenly spread, so SCAN may return far too many.
+    return int(next_cursor), Random(cursor).sample(keys, min(count, len(keys)))
+
 
 class Evictor:
     """Keeps *database* near *bytes_max*. It scans for victims from *cursor* on."""
@@ -62,14 +81,14 @@ class Evictor:
         check_unclaimed(pipeline, self._database)
 
         # A busy server is slow to SCAN many small keys, and the other databases need free space.
-        excess_keys = usage.key_count * excess_bytes / usage.size
+        excess_keys = usage.excess_keys(self._bytes_max)
         is_far_behind = excess_bytes > max(self._bytes_max, STRING_BYTES_MAX)
         if is_far_behind and excess_keys > KEYS_PER_ROUND_MAX and usage.is_cluster_half_full:
             return usage.key_count if run_unless_claimed(pipeline, ("FLUSHDB",)) else 0
 
-        # Only half of the excess, because the other replicas evict at the same time.
-        count = ceil(excess_keys / 2 + EXTRA_EVICTION_FRACTION * usage.key_count)
-        victims = self._choose_victims(pipeline, min(count, KEYS_PER_ROUND_MAX))
+        self._cursor, victims = choose_victims(
+            lambda *command: pipeline(command)[0], self._cursor, usage.victim_count(self._bytes_max)
+        )
         if victims and self._may_hold_oversized_key(pipeline, usage, victims[:SAMPLE_KEYS]):
             victims = self._find_oversized_keys(pipeline, usage) or victims
             if self._read_usage(pipeline).size <= self._bytes_max:
@@ -129,12 +148,6 @@ class Evictor:
     def _is_oversized(self, size: int) -> bool:
         # Half, because a binary value is charged more than its length.
         return size > self._bytes_max / 2
-
-    def _choose_victims(self, pipeline: Pipeline, count: int) -> list[bytes]:
-        ((next_cursor, keys),) = pipeline(("SCAN", self._cursor, "COUNT", count))
-        self._cursor = int(next_cursor)
-        # Earlier rounds have left the keys unevenly spread, so SCAN may return far too many.
-        return Random(self._cursor).sample(keys, min(count, len(keys)))
 
 
 def _measure_all(pipeline: Pipeline) -> Iterator[tuple[bytes, int]]:

@@ -1,5 +1,5 @@
 """
-The temporary single-server cluster of the pytest plugin.
+The temporary single-server cluster of a test run.
 
 An application calls ``multipaxos.join`` to start a server on its own host and get a client (a
 *store*). In the test run and its subprocesses, every such call connects to this cluster instead of
@@ -13,7 +13,7 @@ import os
 import shutil
 import socket
 from contextlib import suppress
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 from secrets import randbelow
 from tempfile import mkdtemp
@@ -42,7 +42,7 @@ class IsolatedTestCluster:
 
     def __init__(self) -> None:
         """Reserve a port and a directory, without starting the server. Raises ConfigError."""
-        if supervisors:  # join() registers a supervisor for each server that it runs.
+        if supervisors and not settings.is_isolated():
             raise ConfigError(
                 "join has run before the plugin, so the tests could reach a real cluster. Do not "
                 "import the program from a plugin, or before pytest starts"
@@ -55,11 +55,23 @@ class IsolatedTestCluster:
         settings.isolated_port_and_directory = port_and_directory
         os.environ["MULTIPAXOS_CONFIG"] = str(self._directory / CONFIG_FILE)
         # Python calls this after the functions that the program registers, which may use the store.
-        atexit.register(self._clean_up, os.getpid())
+        atexit.register(self.clean_up, os.getpid())
 
     @cached_property
     def _store(self) -> Value:
         return join(timeout_seconds=TIMEOUT_SECONDS)
+
+    def _is_started(self) -> bool:
+        return (self._directory / CONFIG_FILE).exists()
+
+    def has_data(self) -> bool:
+        """Return whether any database has a key. This starts no server."""
+        return self._is_started() and bool(self._store.status().get("quota_used_bytes"))
+
+    def reset_if_started(self) -> None:
+        """Reset the cluster, unless no process has joined it yet."""
+        if self._is_started():
+            self.reset()
 
     def reset(self) -> None:
         """Delete all data, free all locks, and refresh each ``Configuration`` (cached settings)."""
@@ -90,9 +102,16 @@ class IsolatedTestCluster:
                 return port
         raise ConfigError("no ports are free on loopback")
 
-    def _clean_up(self, owner_pid: int) -> None:
+    def clean_up(self, owner_pid: int) -> None:
+        """End the cluster, if this is the process *owner_pid* and not a forked child."""
         if os.getpid() == owner_pid:
             for supervisor in supervisors.values():
                 supervisor.stop()
             shutil.rmtree(self._directory, ignore_errors=True)
         self._port_reservation.close()
+
+
+@cache
+def private_cluster() -> IsolatedTestCluster:
+    """Return this test process's cluster, which the first call creates. Raises ConfigError."""
+    return IsolatedTestCluster()

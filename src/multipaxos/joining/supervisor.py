@@ -129,6 +129,16 @@ class Supervisor:
         self._newest_pool = pool
         self._start_thread()
 
+    @property
+    def settings(self) -> JoinSettings:
+        """The settings of the latest call of ``join``."""
+        return self._settings
+
+    @property
+    def declared_databases(self) -> dict[int, float | None]:
+        """The ``cache_mib`` of each database that this process uses through the proxy."""
+        return self._databases.sizes_mib.copy()
+
     def owns_store(self, store: object) -> bool:
         """Return whether *store* is an open store of this replica."""
         pool = getattr(store, "_pool", None)

@@ -1,0 +1,24 @@
+"""
+A Django app with a store, a cache, sessions, a broker for Celery, and schedules.
+
+Loading the app starts nothing. A process calls ``join`` when it first needs the cluster, as Django
+connects to SQL at the first query. So build steps need no cluster, and a test run can put a private
+cluster in place of the real one.
+
+Reading order:
+
+1. ``options`` reads the project's settings, ``checks`` judges them, and ``apps`` loads the app.
+2. ``stores``: the clients that join at their first use.
+3. ``cache`` and ``cache_requests``, with ``circuit_breaker`` for outages, and ``cache_eviction``.
+4. ``sessions``, whose database ``session_claim`` protects, and ``broker``.
+5. ``jobs`` holds the declared schedules, and ``startup`` is the middleware that starts them.
+6. ``isolation`` gives tests their private cluster, and ``test_suite`` empties it.
+7. ``admin``: the page that shows the ``overview``.
+"""
+
+from multipaxos.django.cache import Cache
+from multipaxos.django.jobs import schedule
+from multipaxos.django.startup import middleware
+from multipaxos.django.stores import store
+
+__all__ = ["Cache", "middleware", "schedule", "store"]

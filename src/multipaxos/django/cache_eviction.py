@@ -1,0 +1,67 @@
+"""
+Keeps the cache within its size, and clears it. Both touch only keys with the cache's prefix.
+
+The writers evict, so a cache at rest costs nothing, and writers cannot outrun eviction.
+"""
+
+from functools import partial
+from random import SystemRandom
+
+from multipaxos.client.base_value import TIMEOUT_SECONDS
+from multipaxos.client.transport.backend import run_blocking
+from multipaxos.client.value import Value
+from multipaxos.django import options
+from multipaxos.joining.eviction import KEYS_PER_ROUND_MAX, CacheUsage, choose_victims
+
+PREFIX = b"django-cache/"
+CHECKS_PER_FILL = 256
+"""On average, the size is checked this many times while the cache's size is written."""
+BYTES_PER_CHECK_MAX = 2**18
+"""Even with the smallest entries, one round can evict more than this."""
+ROUNDS_MAX = 4
+
+_random = SystemRandom()
+"""Unlike a counter, chance also works for processes that write only once."""
+
+
+def is_check_due(written_bytes: int) -> bool:
+    """Return whether the writer of *written_bytes* should call :func:`evict`."""
+    bytes_per_check = min(options.cache_bytes_max() / CHECKS_PER_FILL, BYTES_PER_CHECK_MAX)
+    return _random.random() * bytes_per_check < written_bytes
+
+
+def evict(store: Value) -> int:
+    """Delete entries if the database is too large, and return their number. Raises ClientError."""
+    call = partial(store.call, timeout_seconds=TIMEOUT_SECONDS)
+    bytes_max = options.cache_bytes_max()
+    evicted_count = 0
+    for _ in range(ROUNDS_MAX):
+        size = _database_bytes(store)
+        if size <= bytes_max:
+            break
+        count = CacheUsage(size, store.size()).victim_count(bytes_max)
+        _, victims = choose_victims(call, _random.getrandbits(32), count, PREFIX + b"*")
+        if victims:
+            evicted_count += call("DEL", *victims)
+    return evicted_count
+
+
+def _database_bytes(store: Value) -> int:
+    # Ask the server that has just answered a write. Any other server may be far behind.
+    status = run_blocking(store._query_status(avoids_routing=False))  # noqa: SLF001
+    return int(status.get("database_bytes", {}).get(str(options.databases()["cache"]), 0))
+
+
+def delete_all(store: Value, prefix: bytes) -> None:
+    """Delete the keys with *prefix*, which has no wildcard. Raises ClientError."""
+    cursor = None
+    while cursor != b"0":
+        scan = ("SCAN", cursor or 0, "MATCH", prefix + b"*", "COUNT", KEYS_PER_ROUND_MAX)
+        cursor, keys = store.call(*scan, timeout_seconds=TIMEOUT_SECONDS)
+        delete_keys(store, keys)
+
+
+def delete_keys(store: Value, keys: list[bytes]) -> None:
+    """Delete any number of *keys*. Raises ClientError."""
+    for start in range(0, len(keys), KEYS_PER_ROUND_MAX):
+        store.delete(*keys[start : start + KEYS_PER_ROUND_MAX], timeout_seconds=TIMEOUT_SECONDS)

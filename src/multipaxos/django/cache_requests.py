@@ -1,0 +1,118 @@
+"""Sends the cache's commands through its circuit breaker, and lets its writers evict."""
+
+import logging
+from collections.abc import Iterator
+from math import inf
+from typing import Any, TypeAlias
+
+from multipaxos.client.base_value import TIMEOUT_SECONDS
+from multipaxos.client.errors import ClientError, CommandError, RefusedError
+from multipaxos.django.cache_eviction import evict, is_check_due
+from multipaxos.django.circuit_breaker import breaker
+from multipaxos.machines.keyspace.quota import ENTRY_BYTES
+from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
+from multipaxos.machines.state_machine import Failure
+from multipaxos.system.clock import boot_seconds
+from multipaxos.system.fork_safe_log import log
+
+KEYS_PER_REQUEST = 500
+BYTES_PER_REQUEST = 2**18
+"""A request with several entries ends here, so that it is answered before the cache gives up."""
+LOG_INTERVAL_SECONDS = 60.0
+
+Write: TypeAlias = tuple[Any, ...]
+"""A SET or a DEL of one key."""
+
+_logged_at: dict[str, float] = {}
+
+
+def read(*command: str | bytes) -> Any:
+    """Return the result of *command*, or None during an outage."""
+    if breaker.is_open:
+        return None
+    try:
+        return breaker.store.call(*command)
+    except ClientError as error:
+        breaker.open(error)
+        return None
+
+
+def try_to_write(writes: list[Write]) -> bool:
+    """Return whether all *writes* have succeeded. If not, their keys are deleted, now or later."""
+    names = [write[1] for write in writes]
+    if breaker.drop_if_open(names):
+        return False
+    try:
+        refusal = _write_or_get_refusal(writes)
+        if refusal:
+            breaker.store.delete(*names)
+            log_rarely(logging.WARNING, "the cluster refuses a set of the cache: %s", refusal)
+    except ClientError as error:
+        breaker.open(error, names)
+        return False
+    sometimes_evict(writes)
+    return not refusal
+
+
+def _write_or_get_refusal(writes: list[Write]) -> str:
+    """Return why the cluster, which may be full, refuses the *writes*; empty if it takes them."""
+    try:
+        if len(writes) == 1:
+            breaker.store.call(*writes[0])
+            return ""
+        results = breaker.store.transaction({}, *writes)
+    except (CommandError, RefusedError) as error:
+        return str(error)
+    return next((result.text for result in results or () if isinstance(result, Failure)), "")
+
+
+def call(*command: Any) -> Any:
+    """Return the result of *command*, which must not see a stale key. Raises ClientError."""
+    breaker.wait_until_closed()
+    return breaker.store.call(*command, timeout_seconds=TIMEOUT_SECONDS)
+
+
+def call_if_exists(*command: Any) -> Any:
+    """Return the result or Failure of *command*, or None if its key is missing."""
+    exists = expect_result(("EXISTS", command[1]), 1)
+    results = call(*pack_conditional_transaction([exists], [command]))
+    return None if results is None else results[0]
+
+
+def batches(writes: list[Write]) -> Iterator[list[Write]]:
+    """Divide *writes* into requests."""
+    batch: list[Write] = []
+    batch_bytes = 0
+    for write in writes:
+        batch.append(write)
+        batch_bytes += _size_of(write)
+        if len(batch) == KEYS_PER_REQUEST or batch_bytes >= BYTES_PER_REQUEST:
+            yield batch
+            batch = []
+            batch_bytes = 0
+    if batch:
+        yield batch
+
+
+def _size_of(write: Write) -> int:
+    return ENTRY_BYTES + sum(map(len, write))
+
+
+def sometimes_evict(writes: list[Write]) -> None:
+    """Check the cache's size, with a probability that grows with the size of *writes*."""
+    if breaker.is_open or not is_check_due(sum(map(_size_of, writes))):
+        return
+    try:
+        evicted_count = evict(breaker.store)
+    except ClientError as error:
+        breaker.open(error)
+        return
+    if evicted_count:
+        log_rarely(logging.INFO, "the cache is full, and has just evicted %d keys", evicted_count)
+
+
+def log_rarely(level: int, template: str, *arguments: object) -> None:
+    """Log a message, unless one with this *template* was logged in the last minute."""
+    if boot_seconds() >= _logged_at.get(template, -inf) + LOG_INTERVAL_SECONDS:
+        _logged_at[template] = boot_seconds()
+        log.log(level, template, *arguments)

@@ -1,0 +1,96 @@
+"""Django's system checks for the app. They need neither variables nor a cluster."""
+
+from collections.abc import Iterator
+from importlib.util import find_spec
+
+from django.apps import apps
+from django.conf import settings
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import get_commands
+
+from multipaxos.django import isolation, jobs, options
+from multipaxos.joining.api import supervisors
+from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, is_isolated
+
+SETTINGS = ("MULTIPAXOS_CACHE_MIB", "MULTIPAXOS_DATABASES", "MULTIPAXOS_WEB_SCHEDULES")
+
+
+def check_settings(**_: object) -> list[checks.CheckMessage]:
+    """Return what is wrong with the settings. A test runner calls this before its first test."""
+    isolation.refuse_tests_on_real_data()
+    errors = [checks.Error(text, id=f"multipaxos.{code}") for code, text in _errors()]
+    warnings = [*_project_warnings(), *_part_warnings()]
+    return errors + [checks.Warning(text, id=f"multipaxos.{code}") for code, text in warnings]
+
+
+def _errors() -> Iterator[tuple[str, str]]:
+    validators = {
+        "E001": options.cache_bytes_max,
+        "E002": options.databases,
+        "E003": options.runs_schedules_in_web_processes,
+        "E004": _check_sessions_are_kept,
+        "E005": jobs.declared_keys,
+        "E006": options.check_no_broker_url,
+    }
+    for code, validate in validators.items():
+        try:
+            validate()
+        except ImproperlyConfigured as error:
+            yield code, f"{error}."
+    transport = str(getattr(settings, "CELERY_BROKER_TRANSPORT", ""))
+    if transport.startswith("multipaxos") and not options.uses_broker():
+        yield "E007", f'CELERY_BROKER_TRANSPORT is misspelt. Write "{options.TRANSPORT}".'
+    if settings.SESSION_ENGINE.startswith("multipaxos") and not options.uses_sessions():
+        yield "E007", f'SESSION_ENGINE is misspelt. Write "{options.SESSION_ENGINE}".'
+
+
+def _check_sessions_are_kept() -> None:
+    if settings.SESSION_ENGINE != "django.contrib.sessions.backends.cache":
+        return
+    alias = settings.SESSION_CACHE_ALIAS
+    location = str(settings.CACHES.get(alias, {}).get("LOCATION"))
+    evicting_urls = tuple(
+        f"@{supervisor.settings.proxy_address}/{database}"
+        for supervisor in supervisors.values()
+        for database, cache_mib in supervisor.declared_databases.items()
+        if cache_mib is not None
+    )
+    if alias in options.cache_aliases() or location.endswith(evicting_urls):
+        raise ImproperlyConfigured(
+            f"The cache {alias!r} evicts entries, which would log visitors out. "
+            f'Set SESSION_ENGINE to "{options.SESSION_ENGINE}"'
+        )
+
+
+def _project_warnings() -> Iterator[tuple[str, str]]:
+    if options.MIDDLEWARE not in settings.MIDDLEWARE:
+        problem = "An idle voter runs no server, and the web server runs no schedules"
+        yield "W001", f'{problem}. Add "{options.MIDDLEWARE}" to MIDDLEWARE.'
+    if (other_app := get_commands()["test"]) != options.APP:
+        problem = f'{other_app} replaces the command "test", which will refuse to start'
+        yield "W002", f'{problem}. Put "{options.APP}" before it in INSTALLED_APPS.'
+    if apps.get_app_config("multipaxos").had_joined and not is_isolated():
+        problem = "The project joins its cluster while Django loads, so tests will refuse to start"
+        yield "W003", f"{problem}. Use multipaxos.django.store instead of join(), inside functions."
+    for name in dir(settings):
+        if name in ENVIRONMENT_VARIABLES.values():
+            yield "W004", f"The setting {name} is ignored. Set the environment variable instead."
+        elif name.startswith("MULTIPAXOS_") and name not in SETTINGS:
+            yield "W004", f"The setting {name} is unknown. The settings are {', '.join(SETTINGS)}."
+
+
+def _part_warnings() -> Iterator[tuple[str, str]]:
+    first_aliases: dict[tuple[str, str], str] = {}
+    for alias, entry in options.cache_aliases().items():
+        if entry.get("OPTIONS"):
+            yield "W005", f"The cache {alias!r} ignores OPTIONS. Its size is MULTIPAXOS_CACHE_MIB."
+        location = str(entry.get("LOCATION", ""))
+        if "://" in location:
+            yield "W006", f"The LOCATION of the cache {alias!r} is only a name. Remove its URL."
+        first_alias = first_aliases.setdefault((location, entry.get("KEY_PREFIX", "")), alias)
+        if first_alias != alias:
+            problem = f"The caches {first_alias!r} and {alias!r} are cleared together"
+            yield "W007", f"{problem}. Give each its own LOCATION."
+    if options.uses_broker() and not (find_spec("celery") and find_spec("redis")):
+        yield "W008", "CELERY_BROKER_TRANSPORT needs the packages celery and redis. Install them."

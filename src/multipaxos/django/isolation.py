@@ -1,0 +1,73 @@
+"""
+Keeps tests from real data: each test process gets a private cluster, or the tests do not start.
+
+Under pytest, that happens as soon as the app loads, because a ``conftest.py`` may already write.
+Under ``manage.py test``, our command does it. Tests that start in any other way are refused.
+"""
+
+import os
+import sys
+
+from django.core.exceptions import ImproperlyConfigured
+
+from multipaxos.django import options
+from multipaxos.joining.api import supervisors
+from multipaxos.joining.isolated_cluster import IsolatedTestCluster, private_cluster
+from multipaxos.joining.settings import is_isolated
+
+
+def isolate() -> IsolatedTestCluster:
+    """Give this process a private cluster, unless it has one. Raises ImproperlyConfigured."""
+    if supervisors and not is_isolated():
+        raise ImproperlyConfigured(
+            "the tests would reach real data, because the project has joined its cluster while "
+            "Django was loading. Replace join() and redis_url() with multipaxos.django.store and "
+            "its cache, sessions and broker, and read or write only inside functions. If the "
+            "settings must call join(), run the tests with: pytest --multipaxos-isolate"
+        )
+    return private_cluster()
+
+
+def is_under_pytest() -> bool:
+    """Return whether pytest runs in this process."""
+    plugin = sys.modules.get("pytest_multipaxos")
+    # Our plugin may be turned off. The variable alone proves nothing, because children inherit it.
+    runs_pytest_django = "PYTEST_VERSION" in os.environ and "pytest_django.plugin" in sys.modules
+    return runs_pytest_django or bool(plugin and plugin.running_configs)
+
+
+def isolate_if_under_pytest() -> None:
+    """Isolate a run of pytest. A process that a test has forked keeps that test's cluster."""
+    if is_under_pytest() and not private_cluster.cache_info().currsize:
+        isolate()
+
+
+def refuse_tests_on_real_data() -> None:
+    """Raise ImproperlyConfigured if Django's test environment is set up without isolation."""
+    # Django has no public way to ask. This is only the last guard, for unknown test runners.
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    if hasattr(state, "saved_data") and not is_isolated():
+        raise ImproperlyConfigured(
+            "the tests would reach real data. Run them with pytest or manage.py test, and put "
+            f'"{options.APP}" into INSTALLED_APPS before any app with its own command "test"'
+        )
+
+
+class ClusterCleaner:
+    """Empties the private cluster before each test, unless its class has stored data in set-up."""
+
+    def __init__(self) -> None:
+        self._has_class_data: bool | None = None
+        """None until the first test of a class begins."""
+
+    def before_class(self) -> None:
+        """Call this before a class is set up."""
+        isolate().reset_if_started()
+        self._has_class_data = None
+
+    def before_test(self) -> None:
+        """Call this before each test, once its class is set up."""
+        if self._has_class_data is None:
+            self._has_class_data = isolate().has_data()
+        elif not self._has_class_data:
+            isolate().reset_if_started()

@@ -1,0 +1,113 @@
+"""Reads the project's settings. An invalid value raises ImproperlyConfigured, with its cure."""
+
+import os
+import sys
+from math import inf
+from typing import Any
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
+
+from multipaxos.joining.api import LAST_DATABASE
+
+APP = "multipaxos.django"
+MIDDLEWARE = "multipaxos.django.middleware"
+SESSION_ENGINE = "multipaxos.django.sessions"
+TRANSPORT = "multipaxos.django.broker:Transport"
+DEFAULT_CACHE_MIB = 64
+DEFAULT_DATABASES = {"broker": 13, "sessions": 14, "cache": 15}
+BROKER_URL_NAMES = ("CELERY_BROKER_URL", "CELERY_BROKER_READ_URL", "CELERY_BROKER_WRITE_URL")
+
+
+def require_app() -> None:
+    """Raise unless the app is installed, because only the app keeps tests from real data."""
+    if not settings.configured:
+        raise ImproperlyConfigured(
+            f"{APP} is used before Django's settings are loaded. Do not use it in settings.py, "
+            "and call django.setup() first in a script"
+        )
+    if not any(name == APP or name.startswith(f"{APP}.") for name in settings.INSTALLED_APPS):
+        raise ImproperlyConfigured(f'add "{APP}" to INSTALLED_APPS')
+
+
+def cache_bytes_max() -> float:
+    """Return the size that all aliases of the cache share."""
+    mib = getattr(settings, "MULTIPAXOS_CACHE_MIB", DEFAULT_CACHE_MIB)
+    if type(mib) not in (int, float) or not 0 < mib < inf:
+        raise ImproperlyConfigured(
+            f"MULTIPAXOS_CACHE_MIB must be a positive number, such as 64, and not {mib!r}"
+        )
+    return float(mib * 2**20)
+
+
+def databases() -> dict[str, int]:
+    """Return the number of each part's database."""
+    chosen = getattr(settings, "MULTIPAXOS_DATABASES", {})
+    if not isinstance(chosen, dict) or not chosen.keys() <= DEFAULT_DATABASES.keys():
+        raise ImproperlyConfigured(
+            f"MULTIPAXOS_DATABASES must be a dict like {DEFAULT_DATABASES}, and not {chosen!r}"
+        )
+    numbers = DEFAULT_DATABASES | chosen
+    are_valid = all(type(n) is int and 1 <= n <= LAST_DATABASE for n in numbers.values())
+    if not are_valid or len(set(numbers.values())) < len(numbers):
+        raise ImproperlyConfigured(
+            f"MULTIPAXOS_DATABASES must give each part its own number from 1 to {LAST_DATABASE}, "
+            f"but the numbers are {numbers}"
+        )
+    return numbers
+
+
+def runs_schedules_in_web_processes() -> bool:
+    """Return whether the middleware starts the schedules."""
+    value = getattr(settings, "MULTIPAXOS_WEB_SCHEDULES", True)
+    if type(value) is not bool:
+        raise ImproperlyConfigured(f"MULTIPAXOS_WEB_SCHEDULES must be True or False, not {value!r}")
+    return value
+
+
+def occupied_databases() -> dict[int, str]:
+    """Return the name of each part that the project uses, by the number of its database."""
+    is_used = {"broker": uses_broker(), "sessions": uses_sessions(), "cache": bool(cache_aliases())}
+    return {number: part for part, number in databases().items() if is_used[part]}
+
+
+def cache_aliases() -> dict[str, dict[str, Any]]:
+    """Return the entries of CACHES that use our backend."""
+    entries = settings.CACHES.items()
+    return {alias: entry for alias, entry in entries if _is_our_class(entry.get("BACKEND", ""))}
+
+
+def uses_sessions() -> bool:
+    """Return whether the project uses our session engine."""
+    return _is_our_class(f"{settings.SESSION_ENGINE}.SessionStore")
+
+
+def uses_broker() -> bool:
+    """Return whether the settings name our transport."""
+    transport = getattr(settings, "CELERY_BROKER_TRANSPORT", None)
+    return transport in (TRANSPORT, TRANSPORT.replace(":", "."))
+
+
+def check_no_broker_url() -> None:
+    """Raise if Celery has a URL beside our transport. Some URLs would win, even in tests."""
+    if not uses_broker():
+        return
+    sources = [f"the setting {name}" for name in BROKER_URL_NAMES if getattr(settings, name, None)]
+    sources += [f"the variable {name}" for name in BROKER_URL_NAMES if os.environ.get(name)]
+    celery = sys.modules.get("celery")
+    if not sources and celery and celery.current_app.conf.broker_write_url:
+        sources.append("the broker's URL in the code that configures Celery")
+    if sources:
+        raise ImproperlyConfigured(
+            f"CELERY_BROKER_TRANSPORT already names the broker: remove {' and '.join(sources)}"
+        )
+
+
+def _is_our_class(path: str) -> bool:
+    """Return whether *path* names a class of this package, or a subclass."""
+    try:
+        bases = import_string(path).__mro__
+    except Exception:  # noqa: BLE001 - Django reports a broken backend when it is used
+        return False
+    return any(base.__module__.startswith(f"{APP}.") for base in bases)

@@ -1,0 +1,161 @@
+"""The cache and the sessions, against a real server."""
+
+import pytest
+
+pytestmark = pytest.mark.live
+
+SMALL_CACHES = """
+MULTIPAXOS_CACHE_MIB = 1
+CACHES["pages"] = CACHES["default"] | {"LOCATION": "pa*"}
+CACHES["prefixed"] = CACHES["default"] | {"KEY_PREFIX": "shop"}
+"""
+OUTAGE = """
+import contextlib, glob
+
+@contextlib.contextmanager
+def outage():
+    (lock_file,) = glob.glob(".multipaxos/localhost*.lock")
+    server = int(open(lock_file).read().split()[0])
+    os.kill(server, signal.SIGSTOP)
+    circuit_breaker.breaker.store.timeout_seconds = sessions._store.timeout_seconds = 0.2
+    yield
+    circuit_breaker.breaker.store.timeout_seconds = sessions._store.timeout_seconds = 100
+    os.kill(server, signal.SIGCONT)
+    wait_until(lambda: not circuit_breaker.breaker.is_open)
+"""
+
+
+def test_values_counters_and_timeouts_work_without_a_proxy(project):
+    project.run_script("""
+values = {"none": None, "true": True, "huge": 2**70, "bytes": b"\\xff", "k" * 9000: -1, "é": "🙂"}
+assert cache.set_many(values) == []
+assert repr(cache.get_many([*values, "missing"])) == repr(values)
+assert (cache.add("n", 0), cache.add("n", 9), cache.get_or_set("n", 9)) == (True, False, 0)
+
+async def count():
+    await asyncio.gather(*(cache.aincr("n") for _ in range(20)))
+asyncio.run(count())
+assert cache.decr("n") == 19
+with raises(ValueError, "not found"):
+    cache.incr("missing")
+with raises(ClientError, "cannot increment"):
+    cache.incr("é")
+
+assert [cache.touch(key, None) for key in ("n", "n", "missing")] == [True, True, False]
+assert cache.touch("n", 0.01)
+wait_until(lambda: "n" not in cache)
+cache.set("true", 1, timeout=0)
+assert (cache.delete("true"), cache.delete("none")) == (False, True)
+sessions.SessionStore().create()
+""")
+
+    assert not (project.machine.folder / ".multipaxos/proxy.lock").exists()
+
+
+def test_the_cache_evicts_and_clears_only_its_own_keys(project):
+    project.configure(SMALL_CACHES)
+
+    printed = project.run_script("""
+from multipaxos.django import cache_eviction
+import random
+cache_eviction._random = random.Random(1)
+database = open_database(15, 100)
+database.set_many({f"own/{n}": "kept" for n in range(100)})
+for n in range(400):
+    cache.set(f"page{n}", "x" * 10_000)
+assert 2**19 < store.status()["database_bytes"]["15"] < 1.1 * 2**20
+
+cache.clear()
+for alias in caches:
+    caches[alias].set("key", alias)
+cache.clear()
+assert [caches[alias].get("key") for alias in caches] == [None, "pages", "prefixed"]
+assert len(database.keys("own/*")) == 100
+
+assert caches["pages"].set_many({"key": "x" * 2**20}) == ["key"]
+assert "key" not in caches["pages"]
+with raises(ValueError, "a quarter of MULTIPAXOS_CACHE_MIB"):
+    cache.add("key", "x" * 2**20)
+""")
+
+    assert "dropped a set of 'key'" in printed
+
+
+def test_a_set_that_the_quota_refuses_leaves_no_old_value(project):
+    project.run_script("""
+cache.set_many({"a": "old", "b": "old", "c": "old"})
+store.set_rule("quota_mib", 1)
+cache.set("a", "x" * 2**21, timeout=None)
+assert cache.set_many({"small": 1, "b": "x" * 2**21}, timeout=None)
+assert cache.get_many("abc") == {"c": "old"}
+""")
+
+
+@pytest.mark.parametrize("stale_keys_max, survivors", [(100, {"c": "old"}), (1, {})])
+def test_an_outage_drops_sets_and_their_keys_are_deleted_later(project, stale_keys_max, survivors):
+    printed = project.run_script(f"""{OUTAGE}
+circuit_breaker.STALE_KEYS_MAX = {stale_keys_max}
+cache.set_many(dict.fromkeys("abc", "old"))
+with outage():
+    assert cache.get("a") is None
+    # No further call may wait for the cluster.
+    circuit_breaker.breaker.store.timeout_seconds = 1000
+    cache.set("a", "new")
+    assert cache.set_many(dict(b="new")) == ["b"]
+    assert (cache.get_or_set("c", "new"), cache.get_many("abc")) == ("new", dict())
+    circuit_breaker.TIMEOUT_SECONDS = 0.1
+    for call in (lambda key: cache.add(key, 1), cache.incr, cache.delete, cache.touch):
+        with raises(ClientError, "cannot reach"):
+            call("c")
+assert cache.get_many("abc") == {survivors}
+""")
+
+    assert "dropped a set of 'django-cache///:1:a'" in printed
+
+
+def test_a_visitor_keeps_the_session_through_an_outage(project):
+    project.configure("ALLOWED_HOSTS = ['*']; MULTIPAXOS_WEB_SCHEDULES = False")
+    project.append(
+        "hall/urls.py", "urlpatterns += [path('me', lambda r: JsonResponse({**r.session}))]"
+    )
+
+    project.run_script(f"""{OUTAGE}
+from django.test import Client
+client = Client(raise_request_exception=False)
+session = client.session
+session["who"] = "Ada"
+session.save()
+assert store.exists("multipaxos/database-14:multipaxos-claim")
+with outage():
+    response = client.get("/me")
+    assert (response.status_code, len(response.cookies)) == (500, 0)
+assert client.get("/me").json() == dict(who="Ada")
+""")
+
+
+def test_a_session_is_gone_after_its_date_or_a_logout(project):
+    project.run_script("""
+import time_machine
+from django.contrib.sessions.backends.base import UpdateError
+session = sessions.SessionStore()
+session["who"] = "Ada"
+session.save()
+with time_machine.travel(time.time() + 15 * 86400):
+    assert "who" not in sessions.SessionStore(session.session_key)
+sessions.SessionStore(session.session_key).flush()
+with raises(UpdateError, "^$"):
+    session.save()
+for cookie in ("x" * 9000, "\\udcff" * 32):
+    assert sessions.SessionStore(cookie).load() == {}
+""")
+
+
+def test_the_stored_forms_of_release_0_13_are_read(project):
+    project.configure("SECRET_KEY = 'fixed'")
+
+    project.run_script("""
+signed = "eyJ3aG8iOiJBZGEifQ:1xkDht:GFJPfE6oviFmInitdjm0KNfd6NjifP-vcmYiVUd3YSg"
+open_database(14, 100).set("django-session/abcdefgh", "9999999999.000 " + signed)
+open_database(15, 100).set("django-cache///:1:n", "7")
+assert (sessions.SessionStore("abcdefgh")["who"], cache.get("n")) == ("Ada", 7)
+""")

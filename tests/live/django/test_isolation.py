@@ -1,0 +1,97 @@
+"""A project's own tests never reach its real cluster."""
+
+import pytest
+
+pytestmark = pytest.mark.live
+
+MORE_TESTS = """
+import multiprocessing, os
+from django.core.cache import cache
+from hall.shared import seats, store
+from hall.tasks import app, send_ticket
+
+multiprocessing.set_start_method(os.environ["START_METHOD"], force=True)
+store.set("written", "at import")
+
+class WithClassData(TestCase):
+    @classmethod
+    def setUpTestData(cls):
+        assert store.keys("*") == []
+        cache.set("class", "data")
+
+    def test_first(self):
+        self.assertEqual(cache.get("class"), "data")
+
+    test_second = test_first
+
+class WithoutClassData(TestCase):
+    def test_first(self):
+        self.client.get("/admin/")
+        self.assertEqual((store.keys("*"), cache.add("class", 1)), ([], True))
+        send_ticket.delay("1A", "Ada")
+        with app.connection_for_write() as broker:
+            self.assertEqual(broker.default_channel.queue_declare("celery").message_count, 1)
+
+    test_second = test_first
+"""
+PYTEST = "pytest --ds hall.settings hall/tests.py"
+MANAGE = "python manage.py test"
+
+
+@pytest.mark.parametrize(
+    "command, start_method",
+    [
+        (MANAGE, "fork"),
+        (f"{MANAGE} --parallel 2", "fork"),
+        (f"{MANAGE} --parallel 2", "spawn"),
+        (PYTEST, "fork"),
+        (f"{PYTEST} -n 2", "fork"),
+        (f"{PYTEST} --multipaxos-isolate", "fork"),
+    ],
+)
+def test_each_test_begins_with_only_the_data_of_its_class(project, command, start_method):
+    project.append("hall/tests.py", MORE_TESTS)
+    project.append("conftest.py", "from hall.shared import store; store.set('early', 'write')")
+    temporary = project.machine.folder / "temporary"
+    temporary.mkdir()
+
+    tests = project.start(
+        command, peers=project.peers, START_METHOD=start_method, TMPDIR=str(temporary)
+    )
+
+    printed = tests.finish()
+    assert "Ran 6 tests" in printed or "6 passed" in printed
+    assert not (project.machine.folder / ".multipaxos").exists()
+    assert not [*temporary.glob("multipaxos-*/*.lock")]
+
+
+@pytest.mark.parametrize("command", [MANAGE, PYTEST])
+@pytest.mark.parametrize(
+    "setting, cure",
+    [
+        ("import multipaxos; multipaxos.join()", "Replace join()"),
+        ("CELERY_BROKER_URL = 'redis+socket:///none'", "remove the setting CELERY_BROKER_URL"),
+    ],
+)
+def test_tests_that_could_reach_real_data_do_not_start(project, command, setting, cure):
+    project.configure(setting)
+
+    assert cure in project.run_failing(command, peers=project.peers, stopped="1")
+
+
+def test_tests_under_an_unknown_command_are_refused(project):
+    project.run_script("""
+from django.core.exceptions import ImproperlyConfigured
+from django.test.runner import DiscoverRunner
+with raises(ImproperlyConfigured, "would reach real data"):
+    DiscoverRunner().run_tests([])
+DiscoverRunner().setup_test_environment()
+with raises(ImproperlyConfigured, "would reach real data"):
+    store.set("key", "value")
+""")
+
+
+def test_pytest_django_is_isolated_even_without_our_plugin(project):
+    project.start(f"{PYTEST} -p no:multipaxos -k sold_once", peers=project.peers).finish()
+
+    assert not (project.machine.folder / ".multipaxos").exists()
