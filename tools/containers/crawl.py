@@ -13,14 +13,13 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from itertools import cycle, pairwise
 
-from tools.containers.django_project import TAKEN_TASKS, DjangoProject
+from tools.containers.django_project import CURL, TAKEN_TASKS, DjangoProject
 from tools.containers.failure import ScenarioError, wait_until
 
 MEMORY_BYTES = 2**30
 """The guide's limit for a replica, which is four times the limit on its data."""
 PAGE_BYTES = 500_000
 BATCH_PAGES = 20
-CURL = "curl -fsS --fail-early -H 'Host: localhost'"
 PROCESSES = {
     "proxy": r"joining\.background .* proxy",
     "server": r"joining\.background",
@@ -36,7 +35,7 @@ def crawl(project: DjangoProject) -> None:
     restarts = project.restarts()
     victim = project.master()
     survivors = [replica for replica in project.writers() if replica != victim]
-    sites = [f"{project.load.address_of(replica)}:8001" for replica in survivors]
+    sites = [project.site(replica) for replica in survivors]
     batches = range(0, MEMORY_BYTES // PAGE_BYTES + 1, BATCH_PAGES)
     seats: list[str] = []
 
@@ -50,15 +49,13 @@ def crawl(project: DjangoProject) -> None:
     with ThreadPoolExecutor(len(sites)) as crawlers:
         fetches = [crawlers.submit(fetch, *batch) for batch in zip(batches, cycle(sites))]
         while not all(future.done() for future in fetches):
-            seat = f"seat-{len(seats)}"
-            _log_in_and_book(project, sites[len(seats) % len(sites)], seat)
-            seats.append(seat)
+            seats.append(project.log_in_and_book(sites[len(seats) % len(sites)]))
             time.sleep(1)
     for future in fetches:
         future.result()
     print(f"  {len(batches) * BATCH_PAGES} pages in {time.time() - began:.0f} s")
 
-    _check_visits(project, sites[0], seats)
+    _check_tickets(project, seats)
     _check_schedule(project, since=began, victim=victim)
     for replica in (*project.voters, "extra"):
         _report_memory(project, replica)
@@ -66,20 +63,9 @@ def crawl(project: DjangoProject) -> None:
         raise ScenarioError(f"a replica has ended, apart from the one kill of {victim}")
 
 
-def _log_in_and_book(project: DjangoProject, site: str, seat: str) -> None:
-    project.run(f"{CURL} --cookie-jar {seat} {site}/login")
-    project.run(f"""{CURL} --cookie {seat} {site}/seats/{seat} --json '{{"who": "Ada"}}'""")
-
-
-def _check_visits(project: DjangoProject, site: str, seats: Sequence[str]) -> None:
-    """Check that each user is still logged in, has a seat, and has got a ticket."""
-    sold = project.run(f"{CURL} {site}/export --json '{{}}'")
-    for seat in seats:
-        if project.run(f"{CURL} --cookie {seat} {site}/user") != "ada" or f'"{seat}"' not in sold:
-            raise ScenarioError(f"the session or the booking of {seat} is lost")
-
+def _check_tickets(project: DjangoProject, seats: Sequence[str]) -> None:
     def unsent() -> int:
-        return len({*seats} - {*project.run("docker compose logs | grep ticket:").split()})
+        return len({*seats} - project.tickets())
 
     wait_until(lambda: unsent() <= TAKEN_TASKS["celery"], "the tickets are sent")
     print(f"  {len(seats)} logins and bookings; tickets that were not sent: {unsent()}")

@@ -1,11 +1,12 @@
 """
 Deploys the seat-booking project of docs/django.md with Compose, for the container tests.
 
-Writer threads in each replica keep updating a session and sending tasks, through ordinary Redis
-clients. The replicas app-0 to app-2 are voters, and "extra" is only a client.
+Writer threads in each replica keep updating a session and a dict, and sending tasks.
+The replicas app-0 to app-2 are voters, and "extra" is only a client.
 """
 
 import json
+import re
 import time
 
 from tools.containers import faults
@@ -15,8 +16,9 @@ from tools.containers.manual import DJANGO, commands
 from tools.containers.sandbox import Sandbox
 from typing_extensions import override
 
-WRITERS = 3
-"""Each replica has a writer for the session, and one for each queue."""
+CURL = "curl -fsS --fail-early -H 'Host: localhost'"
+WRITERS = 4
+"""Each replica has a writer for the session, one for the dict, and one for each queue."""
 TAKEN_TASKS = {"celery": 2, "rq": 1}
 """How many tasks a replica's worker can have taken. Celery fetches one task ahead."""
 
@@ -31,6 +33,8 @@ class DjangoProject(Compose):
         self._kills = 0
         self._lost: set[str] = set()
         """The tasks that were lost because their workers were killed."""
+        self._seats: list[str] = []
+        """The seat of each visitor. It also names the file with the visitor's cookies."""
 
     @override
     def set_new_image_tag(self) -> None:
@@ -68,6 +72,31 @@ class DjangoProject(Compose):
             raise ScenarioError(f"{error}. These tasks have not run:\n{missing}") from error
         self._lost = self._lost | sent
         self._kills = 0
+        if sent and (lost := sent & self._unfinished()):
+            print(f"  tasks that have not run, as a killed worker may have had them: {len(lost)}")
+        self._check_visitors()
+
+    def site(self, replica: str) -> str:
+        """Return the address of gunicorn in *replica*."""
+        return f"{self.load.address_of(replica)}:8001"
+
+    def log_in_and_book(self, site: str) -> str:
+        """Return the seat of a new visitor, whose login and booking must survive all later acts."""
+        seat = f"seat-{len(self._seats)}"
+        self.run(f"{CURL} --cookie-jar {seat} {site}/login")
+        self.run(f"""{CURL} --cookie {seat} {site}/seats/{seat} --json '{{"who": "Ada"}}'""")
+        self._seats.append(seat)
+        return seat
+
+    def tickets(self) -> set[str]:
+        """Return the seats whose tickets the current containers have sent."""
+        return {*re.findall(r"ticket: (\S+)", self.run("docker compose logs | sed -n /ticket:/p"))}
+
+    def _check_visitors(self) -> None:
+        for seat in self._seats:
+            if self._curl("app-0", f"8001/user -H 'Host: localhost' --cookie {seat}") != "ada":
+                raise ScenarioError(f"the visitor with {seat} is logged out")
+            self._expect("app-0", f"/seats/{seat}", {"who": "Bob"}, {"who": "Ada"})
 
     def smoke_test(self) -> None:
         """Book a seat at two replicas, run the project's tests in a third, and read the logs."""
@@ -79,6 +108,7 @@ class DjangoProject(Compose):
         wait_until(
             lambda: all(line in self.run("docker compose logs") for line in lines), "jobs run"
         )
+        self.log_in_and_book(self.site("app-0"))
 
     def kill_each(self) -> None:
         """Kill one replica after the other. No other replica may restart."""
@@ -88,12 +118,16 @@ class DjangoProject(Compose):
             self.wait_until_healthy()
             if self.restarts() != before + 1:
                 raise ScenarioError(f"another replica has ended while {victim} was killed")
-        print(f"Tasks that killed workers had taken: {len(self._lost & self._unfinished())}")
 
     def kill(self, victim: str) -> None:
         """Kill a replica, whose workers may have taken tasks."""
         self._kills += 1
         faults.kill(self, victim)
+
+    def kill_all(self) -> None:
+        """Kill all replicas at once. Docker does not restart them."""
+        self._kills += len(self.writers())
+        self.run("docker compose kill")
 
     def restarts(self) -> int:
         """Return how often Docker has restarted any replica."""

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from tools.containers import faults, procedures
+from tools.containers import django_outages, faults, procedures
 from tools.containers.compose import Compose
 from tools.containers.crawl import crawl
 from tools.containers.deployment import Deployment
@@ -83,6 +83,8 @@ SUITES: list[Suite[Any]] = [
             Scenario("use", DjangoProject.smoke_test, NO_FAILED_CALL),
             Scenario("release", procedures.change_release, NO_FAILED_CALL),
             Scenario("kill-each", DjangoProject.kill_each, NO_FAILED_CALL),
+            Scenario("outage", django_outages.lose_majority, OUTAGE_LIMITS),
+            Scenario("cold-start", django_outages.start_cold, OUTAGE_LIMITS),
             Scenario("cache", crawl, NO_FAILED_CALL),
         ],
     ),

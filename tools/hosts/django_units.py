@@ -2,7 +2,8 @@
 Tests that stopping the systemd units of docs/deploy.md loses no Celery task.
 
 The units run "hall", the manual's Django project. Each booked seat queues a task that logs a
-ticket. The first unit to start on a host also spawns the multipaxos server and proxy.
+ticket. The first unit to start on a host also spawns the multipaxos server. The first process to use
+the broker spawns the proxy.
 """
 
 import re
@@ -88,10 +89,11 @@ def _install(host: Machine, wheels: Path, variables: str) -> None:
         host,
         "useradd --system --create-home hall; mkdir /opt/hall; cd /opt/hall; python3 -m venv .venv;"
         f".venv/bin/pip install --find-links /srv/wheels multipaxos {' '.join(LIBRARIES)};"
-        ".venv/bin/django-admin startproject hall .; .venv/bin/python manage.py migrate;"
-        "echo 'from hall.redis_settings import *' >>hall/settings.py",
+        ".venv/bin/django-admin startproject hall .; .venv/bin/python manage.py migrate",
     )
     files = {f"/opt/hall/{name}": text for name, text in python_files_in(DJANGO).items()}
+    settings = "/opt/hall/hall/settings.py"
+    files[settings] = (host.root / settings.lstrip("/")).read_text() + files[settings]
     files["/opt/hall/hall/tasks.py"] += SLOW_TASKS
     files["/etc/hall.env"] = variables
     for unit in blocks(DEPLOY, "With systemd", "ini service"):
@@ -108,6 +110,8 @@ def _stop_during_tasks(host: Machine, web_host: Machine, *, owner: str, stop: st
     _run_on(web_host, _booking(seats))
     wait_for("the end of the server and the proxy", lambda: not _background_pids(host, BOTH))
     _run_on(host, f"systemctl start {owner}")
+    if owner == WEB:  # gunicorn starts the proxy only when it sends a task.
+        wait_for("a booking", lambda: host.shell(_booking({"first"})).returncode == 0)
     wait_for("a server and a proxy", lambda: len(_background_pids(host, owner)) > 1)
     _run_on(host, f"systemctl start {BOTH}")
     wait_for("the first task", lambda: seats & _tickets(host))

@@ -1,7 +1,7 @@
 """
 Generates load on "hall", the project of docs/django.md, during the container tests.
 
-Writer threads increment counters in the cache and in a session, and send Celery and RQ tasks.
+Writer threads increment counters in a session and in a dict, and send Celery and RQ tasks.
 ``write`` repeats a call forever, and reports each outcome to the test driver.
 """
 
@@ -10,25 +10,25 @@ import threading
 import uuid
 from functools import partial
 
+import django
 import redis
 import rq
 from careful import CarefulWorker
-from django.contrib.sessions.backends.cache import SessionStore
-from django.core.cache import caches
-from django.utils.connection import ConnectionProxy
 from fastapi import FastAPI
-from hall.shared import store
 from hall.tasks import app as celery
 from writer import ReportingHandler, write
 
-from multipaxos import redis_url
+from multipaxos import ReplicatedDict, redis_url
+from multipaxos.django import store
+from multipaxos.django.sessions import SessionStore
 
 PAUSE_SECONDS = 2.0
 """The pause between two tasks. RQ forks for each, and must keep up on a busy machine."""
 
-cache = ConnectionProxy(caches, "sessions")
-"""The default cache would evict the counters."""
+django.setup()
+booked = ReplicatedDict(store, "booked/", type=int)
 client = redis.Redis.from_url(redis_url(store, database=4), socket_timeout=None)
+"""For RQ, and for the writers' own records."""
 
 
 def finish(task: str) -> None:
@@ -68,21 +68,25 @@ def work() -> None:
     CarefulWorker(["default"], connection=client).work(logging_level="WARNING")
 
 
-def count_in_cache(key: str) -> int:
-    """Increment *key* in Django's cache."""
-    client.sadd("counters", key)
-    cache.add(key, 0, timeout=None)
-    return int(cache.incr(key))
+@store.atomic
+def count_in_dict(key: str) -> int:
+    """Increment *key* with an atomic function, which is how the project books a seat."""
+    count = booked[key] = booked.get(key, 0) + 1
+    return count
 
 
 def count_in_session(key: str) -> int:
     """Increment a number in the session that *key* stands for."""
-    session = SessionStore(cache.get(f"session/{key}"))
+    session = session_of(key)
     count = session["count"] = int(session.get("count", 0)) + 1
     session.save()
-    cache.set(f"session/{key}", session.session_key, timeout=None)
-    client.sadd("counters", key)
+    client.hset("sessions", key, session.session_key)
     return count
+
+
+def session_of(key: str) -> SessionStore:
+    """Return the session that *key* stands for, or a new session."""
+    return SessionStore(os.fsdecode(client.hget("sessions", key) or ""))
 
 
 def send(queue: str, key: str) -> int:
@@ -90,13 +94,14 @@ def send(queue: str, key: str) -> int:
     task = f"{queue}/{uuid.uuid4().hex}"
     SENDERS[queue](task)
     client.sadd("sent", task)
-    return count_in_cache(key)
+    return int(client.hincrby("counters", key))
 
 
 def with_writers() -> FastAPI:
     """Start the writers, and return an application that lists counters and unfinished tasks."""
     ReportingHandler.install()
-    threading.Thread(target=write, args=(count_in_session, 0.5), daemon=True).start()
+    for count in (count_in_session, count_in_dict):
+        threading.Thread(target=write, args=(count, 0.5), daemon=True).start()
     for step in (partial(send, queue) for queue in SENDERS):
         threading.Thread(target=write, args=(step, PAUSE_SECONDS), daemon=True).start()
     app = FastAPI()
@@ -104,10 +109,12 @@ def with_writers() -> FastAPI:
 
     @app.get("/counters")
     def counters() -> dict[str, int]:
-        return {
-            key: cache.get(key) or SessionStore(cache.get(f"session/{key}")).get("count", 0)
-            for key in map(os.fsdecode, client.smembers("counters"))
-        }
+        counts = dict(booked.items())
+        for queue_key, sent_count in client.hgetall("counters").items():
+            counts[os.fsdecode(queue_key)] = int(sent_count)
+        for key in map(os.fsdecode, client.hkeys("sessions")):
+            counts[key] = session_of(key).get("count", 0)
+        return counts
 
     @app.get("/unfinished")
     def unfinished() -> list[str]:
