@@ -70,7 +70,7 @@ def test_only_a_superuser_sees_the_cluster_even_while_a_voter_is_frozen(machine)
 
         poll_until(shows_all)
 
-    with running_browser(machine.folder, width=1280, height=1000) as driver:
+    with running_browser(machine.folder, width=1440, height=1090) as driver:
         assert "Password" in text_at(driver, page)
         log_in(driver, index, "bob")
         assert "Cluster" not in text_at(driver, index)

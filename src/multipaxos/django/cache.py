@@ -16,7 +16,6 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from multipaxos.client.calls import to_ttl_ms
-from multipaxos.client.errors import CommandError
 from multipaxos.django import options
 from multipaxos.django.cache_eviction import PREFIX, delete_all, delete_keys
 from multipaxos.django.cache_requests import (
@@ -155,7 +154,7 @@ class Cache(BaseCache):
         if result is None:
             raise ValueError(f"Key '{key}' not found")
         if type(result) is not int:
-            raise CommandError(f"the cache cannot increment {key!r}: {result.text}")
+            raise TypeError(f"the cache cannot increment {key!r}: {result.text}")
         return result
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:

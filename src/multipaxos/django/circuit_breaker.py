@@ -7,6 +7,7 @@ for the cluster, deletes the stale keys, and only then closes the breaker. So th
 read the values that it has tried to replace.
 """
 
+import os
 import threading
 import time
 from collections.abc import Collection
@@ -19,13 +20,45 @@ from multipaxos.django import options
 from multipaxos.django.cache_eviction import PREFIX, delete_all, delete_keys
 from multipaxos.django.stores import LazyStore, join_now, open_database
 from multipaxos.system.fork_safe_log import log
-from multipaxos.system.forking import reset_after_fork
 from multipaxos.system.threads import start_daemon
 
 MISS_AFTER_SECONDS = 1.0
 RETRY_SECONDS = 0.2
 STALE_KEYS_MAX = 100_000
 """Beyond this, keys are no longer recorded, and the whole cache is cleared instead."""
+
+
+class _Outage:
+    """
+    The time for which the breaker is open.
+
+    Its lock is made only now, because gevent may have patched the process since the import.
+    """
+
+    def __init__(self, reason: str) -> None:
+        self.reason = reason
+        self.lock = threading.Lock()
+        self.ended = threading.Event()
+        self.stale_keys: set[bytes] = set()
+        self.dropped_count = 0
+
+    def drop(self, keys: Collection[bytes]) -> bool:
+        """Record that writes to *keys* are dropped; return False if the outage has ended."""
+        with self.lock:
+            if self.ended.is_set():
+                return False
+            if len(self.stale_keys) < STALE_KEYS_MAX:
+                self.stale_keys.update(keys)
+            is_first_drop = self.dropped_count == 0
+            self.dropped_count += len(keys)
+        # A handler of the log may use the cache, so nothing is logged under the lock.
+        if is_first_drop:
+            log.warning(
+                "the cache has dropped a set of %r. It counts further dropped sets, and deletes "
+                "all their keys when the cluster is back",
+                min(keys).decode(errors="replace"),
+            )
+        return True
 
 
 class CircuitBreaker:
@@ -36,17 +69,8 @@ class CircuitBreaker:
         """The cache's database. By default, its calls time out quickly."""
         self.may_await_server_start = True
         """False in a web server, where a miss is better than a wait."""
-        self.after_fork()
-        reset_after_fork(self)
-
-    def after_fork(self) -> None:
-        """Leave the stale keys to the parent, which has the thread."""
-        self._lock = threading.Lock()
-        self._closed = threading.Event()
-        self._closed.set()
-        self._stale_keys: set[bytes] = set()
-        self._dropped_count = 0
-        self._reason = ""
+        self._outages: dict[int, _Outage] = {}
+        """The current outage, by process id. A forked child leaves its parent's outage alone."""
 
     def _open_store(self) -> Value:
         store = open_database(options.databases()["cache"])
@@ -61,78 +85,52 @@ class CircuitBreaker:
     @property
     def is_open(self) -> bool:
         """Whether calls should not be sent."""
-        return not self._closed.is_set()
+        return os.getpid() in self._outages
 
     def wait_until_closed(self) -> None:
         """Raise NotReachableError unless the breaker closes within the usual timeout."""
-        if not self._closed.wait(TIMEOUT_SECONDS):
-            raise NotReachableError(f"the cache cannot reach its cluster: {self._reason}")
+        outage = self._outages.get(os.getpid())
+        if outage and not outage.ended.wait(TIMEOUT_SECONDS):
+            raise NotReachableError(f"the cache cannot reach its cluster: {outage.reason}")
 
     def drop_if_open(self, keys: Collection[bytes]) -> bool:
         """Return whether the breaker is open. If so, record that writes to *keys* are dropped."""
-        with self._lock:
-            if not self.is_open:
-                return False
-            is_first_drop = self._record_dropped(keys)
-        if is_first_drop:
-            _log_first_drop(keys)
-        return True
+        outage = self._outages.get(os.getpid())
+        return outage is not None and outage.drop(keys)
 
     def open(self, error: ClientError, dropped_keys: Collection[bytes] = ()) -> None:
         """Open the breaker, because a call has failed with *error*."""
-        with self._lock:
-            was_open = self.is_open
-            self._closed.clear()
-            self._reason = str(error)
-            is_first_drop = self._record_dropped(dropped_keys)
-        if not was_open:
-            with suppress(RuntimeError):  # Python is exiting.
-                start_daemon(self._recover)
-            # A handler of the log may use the cache, so nothing is logged under the lock.
-            log.warning("the cache misses until its cluster answers: %s", error)
-        if is_first_drop:
-            _log_first_drop(dropped_keys)
-
-    def _record_dropped(self, keys: Collection[bytes]) -> bool:
-        """Return whether these are the first writes that this outage drops."""
-        if len(self._stale_keys) < STALE_KEYS_MAX:
-            self._stale_keys.update(keys)
-        is_first = bool(keys) and not self._dropped_count
-        self._dropped_count += len(keys)
-        return is_first
-
-    def _recover(self) -> None:
+        pid = os.getpid()
+        new_outage = _Outage(str(error))
         while True:
+            # If two threads get here at once, setdefault gives both the same outage.
+            outage = self._outages.setdefault(pid, new_outage)
+            if not dropped_keys or outage.drop(dropped_keys):
+                break
+        if outage is new_outage:
+            with suppress(RuntimeError):  # Python is exiting.
+                start_daemon(lambda: self._recover(outage, pid))
+            log.warning("the cache misses until its cluster answers: %s", error)
+
+    def _recover(self, outage: _Outage, pid: int) -> None:
+        while not outage.ended.is_set():
             try:
-                dropped_count = self._try_to_close()
+                self._try_to_close(outage, pid)
             except ClientError:
                 time.sleep(RETRY_SECONDS)
-            else:
-                log.warning("the cache works again; sets that it has dropped: %d", dropped_count)
-                return
+        log.warning("the cache works again; sets that it has dropped: %d", outage.dropped_count)
 
-    def _try_to_close(self) -> int:
-        """Return the number of dropped writes. Raises ClientError."""
-        # A write, because a master still answers reads for a moment after it has lost its majority.
+    def _try_to_close(self, outage: _Outage, pid: int) -> None:
+        # Probe with a write: a master that has just lost its majority still answers reads.
         delete_keys(self.store, [PREFIX])
         # Writers wait meanwhile. Otherwise they could add stale keys for ever.
-        with self._lock:
-            if len(self._stale_keys) >= STALE_KEYS_MAX:
+        with outage.lock:
+            if len(outage.stale_keys) >= STALE_KEYS_MAX:
                 delete_all(self.store, PREFIX)
             else:
-                delete_keys(self.store, [*self._stale_keys])
-            self._stale_keys = set()
-            dropped_count, self._dropped_count = self._dropped_count, 0
-            self._closed.set()
-        return dropped_count
-
-
-def _log_first_drop(keys: Collection[bytes]) -> None:
-    log.warning(
-        "the cache has dropped a set of %r. It counts further dropped sets, and deletes all their "
-        "keys when the cluster is back",
-        min(keys).decode(errors="replace"),
-    )
+                delete_keys(self.store, [*outage.stale_keys])
+            del self._outages[pid]
+            outage.ended.set()
 
 
 breaker = CircuitBreaker()

@@ -54,6 +54,7 @@ class LazyStore(Value):
         return isolated_cluster.TIMEOUT_SECONDS if is_isolated() else self._timeout_seconds
 
     @timeout_seconds.setter
+    @override
     def timeout_seconds(self, seconds: float) -> None:
         self._timeout_seconds = seconds
 

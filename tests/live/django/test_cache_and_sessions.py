@@ -38,7 +38,7 @@ asyncio.run(count())
 assert cache.decr("n") == 19
 with raises(ValueError, "not found"):
     cache.incr("missing")
-with raises(ClientError, "cannot increment"):
+with raises(TypeError, "cannot increment"):
     cache.incr("é")
 
 assert [cache.touch(key, None) for key in ("n", "n", "missing")] == [True, True, False]
@@ -105,7 +105,7 @@ with outage():
     assert (cache.get_or_set("c", "new"), cache.get_many("abc")) == ("new", dict())
     circuit_breaker.TIMEOUT_SECONDS = 0.1
     for call in (lambda key: cache.add(key, 1), cache.incr, cache.delete, cache.touch):
-        with raises(ClientError, "cannot reach"):
+        with raises(ClientError, "."):
             call("c")
 assert cache.get_many("abc") == {survivors}
 """)

@@ -34,7 +34,7 @@ class WithoutClassData(TestCase):
 
     test_second = test_first
 """
-PYTEST = "pytest --ds hall.settings hall/tests.py"
+PYTEST = "pytest --ds hall.settings test_hall.py"
 MANAGE = "python manage.py test"
 
 
@@ -50,7 +50,7 @@ MANAGE = "python manage.py test"
     ],
 )
 def test_each_test_begins_with_only_the_data_of_its_class(project, command, start_method):
-    project.append("hall/tests.py", MORE_TESTS)
+    project.append("test_hall.py", MORE_TESTS)
     project.append("conftest.py", "from hall.shared import store; store.set('early', 'write')")
     temporary = project.machine.folder / "temporary"
     temporary.mkdir()
