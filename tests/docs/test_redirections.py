@@ -60,10 +60,12 @@ def test_only_a_whole_backup_replaces_an_earlier_one(
     (tmp_path / "main/admin.password").touch()
     backup = tmp_path / re.findall(r"\w+\.backup", command)[-1]
     backup.write_text("earlier")
+    backup.chmod(0o600)
     path = f"{tmp_path}:{os.defpath}"
     variables = {"PATH": path, "HOME": str(tmp_path), "OUTPUT": output, "EXIT_CODE": exit_code}
 
     completed = subprocess.run(["/bin/sh", "-c", command], cwd=tmp_path, env=variables, check=False)
 
     assert backup.read_text() == expected
+    assert backup.stat().st_mode & 0o777 == 0o600
     assert (completed.returncode == 0) == (expected == "whole")
