@@ -158,3 +158,16 @@ def test_claims_and_eviction_work_beyond_the_quota(cache):
 
     assert cache.connect()(("DBSIZE",)) == [1]
     assert cache.evict(200_000) == 1
+
+
+def test_a_process_with_a_longer_name_renews_a_claim_without_needing_space(cache, monkeypatch):
+    def used_bytes():
+        return re.search(r"database_0_bytes:(\d+)", cache.ask("INFO", "multipaxos"))[1]
+
+    claim(cache.connect(), 2)
+    before = used_bytes()
+
+    monkeypatch.setattr("socket.gethostname", lambda: "long" * 60)
+    claim(cache.connect(), 2)
+
+    assert used_bytes() == before

@@ -70,7 +70,7 @@ def test_a_schedule_that_has_never_run_is_shown_and_can_be_removed(store, run_cl
     assert datetime.fromisoformat(next_due).utctimetuple()[1:4] == (2, 28, 15)
     assert datetime.fromisoformat(next_due).tzinfo is not None
     assert (listing.exit_code, cron, zone, last_run) == (0, "0 0 29 2 *", "Asia/Tokyo", "never")
-    assert run_cli("schedules", "new/").stdout == "there are no schedules\n"
+    assert run_cli("schedules", "new/").stdout == "there are no schedules with this prefix\n"
 
 
 @pytest.mark.parametrize(

@@ -94,6 +94,8 @@ def schedules(targets: TargetServers, prefix: str, check: bool) -> None:
         now = run_blocking(ThreadRunner(store).servers_time())
         statuses = list(read_schedules(store, _find_keys(store, prefix), now))
     lines = "\n".join(format_schedules(statuses))
+    if prefix and not statuses:
+        lines += " with this prefix"
     print_result(targets, lines, done="The schedules were read", schedules=[*map(asdict, statuses)])
     if check and (problems := "; ".join(_problems(statuses, prefix))):
         if not targets.as_json:

@@ -22,6 +22,8 @@ from multipaxos.joining.proxy_connection import Pipeline
 CLAIM_SECONDS = 600
 """A claim must outlast a restart of all the processes that renew it."""
 RENEWAL_SECONDS = 30
+NAME_LENGTH = 88
+"""All claimants' names have this length, so that a renewal needs no space in a full cluster."""
 
 
 class ClaimedError(ConfigError):
@@ -32,6 +34,7 @@ def claim_commands(database: int) -> list[tuple[str | int, ...]]:
     """Return a transaction's commands that claim *database* in the name of this process."""
     key = DATABASE_CLAIM_KEYS[database]
     claimant = f"process {os.getpid()} on {socket.gethostname()}"
+    claimant = claimant[:NAME_LENGTH].ljust(NAME_LENGTH)
     return [("DEL", key), ("SADD", key, claimant), ("EXPIRE", key, CLAIM_SECONDS)]
 
 
@@ -64,8 +67,9 @@ def check_unclaimed(pipeline: Pipeline, database: int) -> None:
     )
     if claimants:
         raise ClaimedError(
-            f"{claimants[0].decode(errors='replace')} uses it without cache_mib, perhaps for "
-            "sessions or tasks. Give the cache a database of its own, or pass cache_mib in every "
+            f"{claimants[0].decode(errors='replace').strip()} uses it without cache_mib, "
+            "perhaps for sessions or tasks. "
+            "Give the cache a database of its own, or pass cache_mib in every "
             f"process that uses it. Eviction begins about {CLAIM_SECONDS // 60} minutes after the "
             "last process without cache_mib has ended"
         )

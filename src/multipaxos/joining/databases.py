@@ -109,15 +109,23 @@ class ClaimThread(DatabaseThread):
     def __init__(self, settings: JoinSettings, database: int, claimed_at: dict[int, float]) -> None:
         super().__init__(settings, database)
         self._claimed_at = claimed_at
+        self._has_warned = False
 
     @override
     def run(self) -> None:
         while not self.is_stopped:
             if self._seconds_until_renewal() <= 0:
-                # The supervisor and the proxy report an outage.
-                with suppress(OSError, hiredis.HiredisError):
+                try:
                     self._claim()
+                except (OSError, hiredis.HiredisError) as error:
+                    self._warn_if_refused(error)
             self._sleep(max(RETRY_SECONDS, self._seconds_until_renewal()))
+
+    def _warn_if_refused(self, error: Exception) -> None:
+        """Warn of a full cluster. The supervisor and the proxy report an outage."""
+        if not self._has_warned and any(code in str(error) for code in ("OOM", "REFUSED")):
+            self._has_warned = True
+            log.warning("database %d is not yet protected from eviction: %s", self._database, error)
 
     def _seconds_until_renewal(self) -> float:
         return self._claimed_at.get(self._database, -inf) + RENEWAL_SECONDS - boot_seconds()
