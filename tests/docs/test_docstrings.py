@@ -12,6 +12,7 @@ import multipaxos
 
 SKIPPED_MODULES = (
     "multipaxos.client",
+    "multipaxos.django.",
     "multipaxos.embedding.",
     "multipaxos.patroni.",
     "multipaxos.recipes.",

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
-from typing_extensions import override
 
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.errors import BadArgumentError
@@ -47,14 +46,12 @@ class LazyStore(Value):
         self._stores: dict[str, Value] = {}
         """The store of each cluster. A parallel test worker leaves its parent's cluster."""
 
-    @property
-    @override
+    @property  # type: ignore[explicit-override]
     def timeout_seconds(self) -> float:
         """How long a call waits. A test waits longer, because many servers may start at once."""
         return isolated_cluster.TIMEOUT_SECONDS if is_isolated() else self._timeout_seconds
 
     @timeout_seconds.setter
-    @override
     def timeout_seconds(self, seconds: float) -> None:
         self._timeout_seconds = seconds
 
