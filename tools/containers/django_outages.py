@@ -26,15 +26,17 @@ def lose_majority(project: DjangoProject) -> None:
     sites = [project.site(replica) for replica in project.writers() if replica not in victims]
     seat = project.log_in_and_book(project.site(survivor))
     _wait_for_hits(project, sites)
+    containers = f"$(docker compose ps --all --quiet {survivor} extra)"
+    read_start_times = f"docker inspect --format '{{{{.State.StartedAt}}}}' {containers}"
+    start_times = project.run(read_start_times)
 
     # A worker that is stopped returns its tasks, so this act may not lose a single task.
     for victim in victims:
         project.run(f"docker compose stop {victim}")
-    restarts = project.restarts()
     ends_at = time.monotonic() + OUTAGE_SECONDS
     page_seconds = []
     session_seconds = []
-    while time.monotonic() < ends_at:
+    while time.monotonic() < ends_at - REQUEST_SECONDS_MAX:
         for site in sites:
             page_seconds.append(_time_request(project, f"{site}/fragments", seat, status="200"))
             session_seconds.append(_time_request(project, f"{site}/user", seat, status="500"))
@@ -42,11 +44,16 @@ def lose_majority(project: DjangoProject) -> None:
     times = ", ".join(f"{seconds:.2f}" for seconds in page_seconds)
     print(f"  pages with twenty cache calls took {times} s; {PAGE_SECONDS_MAX} s: {verdict}")
     print(f"  pages with a session failed within {max(session_seconds):.1f} s", flush=True)
-    if project.restarts() != restarts:
-        raise ScenarioError("a replica has ended during the outage")
+    time.sleep(max(0, ends_at - time.monotonic()))
 
     project.run(f"docker compose start {' '.join(victims)}")
-    _wait_for_hits(project, sites)
+    project.wait_until_healthy()
+    project.load.verify_writes(project.writers())
+    _wait_for_hits(project, [*map(project.site, project.writers())])
+    print("  all cookies still work, and no session, booking or task is lost", flush=True)
+    if project.run(read_start_times) != start_times:
+        reasons = project.run("docker compose logs | sed -nE '/quitting|Unrecoverable/p'")
+        raise ScenarioError(f"a replica has ended because of the outage:\n{reasons}")
 
 
 def start_cold(project: DjangoProject) -> None:

@@ -83,9 +83,9 @@ SUITES: list[Suite[Any]] = [
             Scenario("use", DjangoProject.smoke_test, NO_FAILED_CALL),
             Scenario("release", procedures.change_release, NO_FAILED_CALL),
             Scenario("kill-each", DjangoProject.kill_each, NO_FAILED_CALL),
-            Scenario("outage", django_outages.lose_majority, OUTAGE_LIMITS),
             Scenario("cold-start", django_outages.start_cold, OUTAGE_LIMITS),
             Scenario("cache", crawl, NO_FAILED_CALL),
+            Scenario("outage", django_outages.lose_majority, OUTAGE_LIMITS),
         ],
     ),
     Suite(

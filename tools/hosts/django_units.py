@@ -2,8 +2,8 @@
 Tests that stopping the systemd units of docs/deploy.md loses no Celery task.
 
 The units run "hall", the manual's Django project. Each booked seat queues a task that logs a
-ticket. The first unit to start on a host also spawns the multipaxos server. The first process to use
-the broker spawns the proxy.
+ticket. The first unit to start on a host also spawns the multipaxos server. The first process to
+use the broker spawns the proxy.
 """
 
 import re

@@ -8,6 +8,7 @@ Writer threads increment counters in a session and in a dict, and send Celery an
 import os
 import threading
 import uuid
+from contextlib import suppress
 from functools import partial
 
 import django
@@ -32,8 +33,11 @@ client = redis.Redis.from_url(redis_url(store, database=4), socket_timeout=None)
 
 
 def finish(task: str) -> None:
-    """Record that *task* has run."""
-    client.sadd("done", task)
+    """Record that *task* has run. Retry through an outage, or the task would seem to be lost."""
+    while True:
+        with suppress(redis.ResponseError):
+            client.sadd("done", task)
+            return
 
 
 def send_to_rq(task: str) -> None:
