@@ -50,7 +50,8 @@ def lose_majority(project: DjangoProject) -> None:
     project.wait_until_healthy()
     project.load.verify_writes(project.writers())
     _wait_for_hits(project, [*map(project.site, project.writers())])
-    print("  all cookies still work, and no session, booking or task is lost", flush=True)
+    print("  all cookies still work, and the outage has lost no session, booking or task")
+    project.report_lost_tasks()
     if project.run(read_start_times) != start_times:
         reasons = project.run("docker compose logs | sed -nE '/quitting|Unrecoverable/p'")
         raise ScenarioError(f"a replica has ended because of the outage:\n{reasons}")

@@ -72,9 +72,14 @@ class DjangoProject(Compose):
             raise ScenarioError(f"{error}. These tasks have not run:\n{missing}") from error
         self._lost = self._lost | sent
         self._kills = 0
-        if sent and (lost := sent & self._unfinished()):
-            print(f"  tasks that have not run, as a killed worker may have had them: {len(lost)}")
         self._check_visitors()
+
+    def report_lost_tasks(self) -> None:
+        """Print the tasks that were excused after a kill, and have not run since."""
+        lost = sorted(self._lost & self._unfinished())
+        print(f"  tasks that killed workers had taken, in all acts so far: {len(lost)}")
+        for task in lost:
+            print(f"    {self._describe_task(task)}")
 
     def site(self, replica: str) -> str:
         """Return the address of gunicorn in *replica*."""
@@ -118,6 +123,7 @@ class DjangoProject(Compose):
             self.wait_until_healthy()
             if self.restarts() != before + 1:
                 raise ScenarioError(f"another replica has ended while {victim} was killed")
+        self.report_lost_tasks()
 
     def kill(self, victim: str) -> None:
         """Kill a replica, whose workers may have taken tasks."""
