@@ -12,6 +12,7 @@ from __future__ import annotations  # pytest 6 does not export the classes in ou
 
 import sys
 from collections.abc import Generator, Iterator
+from types import ModuleType
 from typing import TYPE_CHECKING
 
 import pytest
@@ -60,7 +61,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection(session: pytest.Session) -> None:
     """Add the fixtures that empty the test cluster. By now, pytest-django has loaded the apps."""
     if "multipaxos.django.apps" in sys.modules:
-        session.config.pluginmanager.register(_DjangoResetPlugin())
+        session.config.pluginmanager.register(_django_reset_plugin())
     elif _is_isolation_wanted(session.config):
         session.config.pluginmanager.register(_ResetPlugin())
 
@@ -81,21 +82,24 @@ class _ResetPlugin:
         private_cluster().reset()
 
 
-class _DjangoResetPlugin:
-    """Empties the test cluster, but keeps what a class has stored in its set-up."""
+def _django_reset_plugin() -> ModuleType:
+    """Return a plugin that empties the test cluster, but keeps what a class's set-up has stored."""
+    from multipaxos.django.isolation import ClusterCleaner  # noqa: PLC0415
 
-    def __init__(self) -> None:
-        from multipaxos.django.isolation import ClusterCleaner  # noqa: PLC0415
-
-        self._cleaner = ClusterCleaner()
+    cleaner = ClusterCleaner()
 
     @pytest.fixture(autouse=True, scope="class")
-    def _multipaxos_before_class(self) -> None:
-        self._cleaner.before_class()  # A test outside any class counts as a class of its own.
+    def before_class() -> None:
+        cleaner.before_class()  # A test outside any class counts as a class of its own.
 
     @pytest.fixture(autouse=True)
-    def _multipaxos_before_test(self) -> None:
-        self._cleaner.before_test()
+    def before_test() -> None:
+        cleaner.before_test()
+
+    # A module, because pytest warns of a method that is a fixture of a class's scope.
+    plugin = ModuleType("multipaxos-django")
+    vars(plugin).update(_multipaxos_before_class=before_class, _multipaxos_before_test=before_test)
+    return plugin
 
 
 @pytest.fixture

@@ -79,7 +79,7 @@ def test_only_a_superuser_sees_the_cluster_even_while_a_voter_is_frozen(machine)
         log_in(driver, index, "ada")
         driver.get(index)
         assert driver.find_element(By.LINK_TEXT, "Cluster").get_attribute("href") == page
-        wait_for("as the master", "30 2 * * * in Europe/Paris", "64.0 MB")
+        wait_for("as the master", "30 2 * * * in Europe/Paris", "64.0 MiB")
 
         os.kill(machine.server_pid("c"), signal.SIGSTOP)
         wait_for("does not answer", "One more failure", "OSError: <h1>Bad Gateway</h1>")

@@ -159,11 +159,12 @@ def _database_sizes(responses: StatusResponses) -> str:
     if not with_sizes:
         return ""
     sizes = newest_status(with_sizes)["database_bytes"]
-    phrases = [f"database {number} has {_format_size(size)}" for number, size in sizes.items()]
+    phrases = [f"database {number} has {format_size(size)}" for number, size in sizes.items()]
     return f"Size: {', '.join(phrases)}." if phrases else ""
 
 
-def _format_size(size_bytes: int) -> str:
+def format_size(size_bytes: int) -> str:
+    """Format a size in bytes or MiB."""
     if size_bytes < MIB:
         return f"{size_bytes:,} bytes"
     return f"{size_bytes / MIB:,.1f} MiB"

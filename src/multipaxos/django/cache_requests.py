@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.errors import ClientError, CommandError, RefusedError
-from multipaxos.django.cache_eviction import evict, is_check_due
+from multipaxos.django.cache_eviction import PREFIX, evict, is_check_due
 from multipaxos.django.circuit_breaker import breaker
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES
 from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
@@ -17,7 +17,8 @@ from multipaxos.system.fork_safe_log import log
 
 KEYS_PER_REQUEST = 500
 BYTES_PER_REQUEST = 2**18
-"""A request with several entries ends here, so that it is answered before the cache gives up."""
+"""A request with several entries ends once it has this size, and then counts as large."""
+SLOWEST_BYTES_PER_SECOND = 2**20
 LOG_INTERVAL_SECONDS = 60.0
 
 Write: TypeAlias = tuple[Any, ...]
@@ -56,11 +57,16 @@ def try_to_write(writes: list[Write]) -> bool:
 
 def _write_or_get_refusal(writes: list[Write]) -> str:
     """Return why the cluster, which may be full, refuses the *writes*; empty if it takes them."""
+    timeout_seconds = None
+    if (size := sum(map(_size_of, writes))) > BYTES_PER_REQUEST:
+        # A large write needs longer, so a small write finds out whether there is an outage.
+        breaker.store.delete(PREFIX)
+        timeout_seconds = TIMEOUT_SECONDS + size / SLOWEST_BYTES_PER_SECOND
     try:
         if len(writes) == 1:
-            breaker.store.call(*writes[0])
+            breaker.store.call(*writes[0], timeout_seconds=timeout_seconds)
             return ""
-        results = breaker.store.transaction({}, *writes)
+        results = breaker.store.transaction({}, *writes, timeout_seconds=timeout_seconds)
     except (CommandError, RefusedError) as error:
         return str(error)
     return next((result.text for result in results or () if isinstance(result, Failure)), "")

@@ -18,7 +18,7 @@ from multipaxos.client.errors import ClientError, NotReachableError
 from multipaxos.client.value import Value
 from multipaxos.django import options
 from multipaxos.django.cache_eviction import PREFIX, delete_all, delete_keys
-from multipaxos.django.stores import LazyStore, join_now, open_database
+from multipaxos.django.stores import LazyStore, open_database
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.threads import start_daemon
 
@@ -65,22 +65,12 @@ class CircuitBreaker:
     """One for each process, because Django makes a cache object for each thread or request."""
 
     def __init__(self) -> None:
-        self.store: Value = LazyStore(self._open_store, MISS_AFTER_SECONDS)
+        self.store: Value = LazyStore(
+            lambda: open_database(options.databases()["cache"]), MISS_AFTER_SECONDS
+        )
         """The cache's database. By default, its calls time out quickly."""
-        self.may_await_server_start = True
-        """False in a web server, where a miss is better than a wait."""
         self._outages: dict[int, _Outage] = {}
         """The current outage, by process id. A forked child leaves its parent's outage alone."""
-
-    def _open_store(self) -> Value:
-        store = open_database(options.databases()["cache"])
-        settings = join_now()
-        starts_whole_cluster = len(settings.entries) == 1 and not settings.is_server_disabled
-        if starts_whole_cluster and self.may_await_server_start:
-            # Otherwise a command on a laptop would always find its cache in an outage.
-            with suppress(ClientError):
-                store.exists(PREFIX)
-        return store
 
     @property
     def is_open(self) -> bool:

@@ -15,6 +15,8 @@ from multipaxos.joining.api import supervisors
 from multipaxos.joining.isolated_cluster import IsolatedTestCluster, private_cluster
 from multipaxos.joining.settings import is_isolated
 
+_IS_UNITTEST_COMMAND = getattr(sys.modules.get("__main__"), "__package__", "") == "unittest"
+
 
 def isolate() -> IsolatedTestCluster:
     """Give this process a private cluster, unless it has one. Raises ImproperlyConfigured."""
@@ -43,10 +45,10 @@ def isolate_if_under_pytest() -> None:
 
 
 def refuse_tests_on_real_data() -> None:
-    """Raise ImproperlyConfigured if Django's test environment is set up without isolation."""
+    """Raise ImproperlyConfigured if tests run without isolation."""
     # Django has no public way to ask. This is only the last guard, for unknown test runners.
     state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    if hasattr(state, "saved_data") and not is_isolated():
+    if (_IS_UNITTEST_COMMAND or hasattr(state, "saved_data")) and not is_isolated():
         raise ImproperlyConfigured(
             "the tests would reach real data. Run them with pytest or manage.py test, and put "
             f'"{options.APP}" into INSTALLED_APPS before any app with its own command "test"'

@@ -17,6 +17,7 @@ from multipaxos.cli.cluster_access.statuses import (
 )
 from multipaxos.cli.cluster_access.targets import TargetServer, TargetServers
 from multipaxos.cli.schedules import ScheduleStatus, read_schedules
+from multipaxos.cli.status import format_size
 from multipaxos.client import Client, ClientError
 from multipaxos.configuration.config import Config
 from multipaxos.django import jobs, options
@@ -57,7 +58,10 @@ def read_overview() -> dict[str, Any]:
     return {
         "voters": [_voter_row(uid, response) for uid, response in sorted(responses.items())],
         "alarms": alarms,
-        "sizes": [*_size_rows(responses)],
+        "sizes": [
+            (label, format_size(size), format_size(int(limit)) if limit else "-")
+            for label, size, limit in _size_rows(responses)
+        ],
         "schedules": _schedule_rows(),
     }
 

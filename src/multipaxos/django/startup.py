@@ -6,7 +6,6 @@ from typing import Any, NoReturn
 from django.core.exceptions import MiddlewareNotUsed
 
 from multipaxos.django import jobs, options
-from multipaxos.django.circuit_breaker import breaker
 from multipaxos.django.session_claim import session_claim
 from multipaxos.django.stores import join_now
 from multipaxos.joining.settings import is_isolated
@@ -22,7 +21,6 @@ def middleware(get_response: Callable[..., Any]) -> NoReturn:  # noqa: ARG001 - 
     options.require_app()
     if not is_isolated():
         join_now()
-        breaker.may_await_server_start = False
         if options.uses_sessions():
             session_claim.keep()
         if options.runs_schedules_in_web_processes():

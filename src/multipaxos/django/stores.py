@@ -4,18 +4,21 @@
 import os
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 
 from multipaxos.client.base_value import TIMEOUT_SECONDS
-from multipaxos.client.errors import BadArgumentError
+from multipaxos.client.errors import BadArgumentError, ClientError
 from multipaxos.client.value import Value
 from multipaxos.django import isolation, options
 from multipaxos.joining import isolated_cluster
 from multipaxos.joining import settings as join_settings
 from multipaxos.joining.api import join, supervisor_of
 from multipaxos.joining.settings import JoinSettings, is_isolated
+
+SERVER_START_SECONDS_MAX = 30.0
 
 _join_locks: dict[int, threading.RLock] = {}
 """A lock for each process, because the parent's lock may have been held at a fork."""
@@ -33,6 +36,7 @@ class LazyStore(Value):
     """
 
     _joins_at_first_use = True
+    _awaits_server = True
     _pool = _from_joined_store("_pool")
     _unrouted_pool = _from_joined_store("_unrouted_pool")
     _coalescer = _from_joined_store("_coalescer")
@@ -49,6 +53,8 @@ class LazyStore(Value):
     @property  # type: ignore[explicit-override]
     def timeout_seconds(self) -> float:
         """How long a call waits. A test waits longer, because many servers may start at once."""
+        # Callers compute their deadlines from this, and joining must not use up that time.
+        self._join()
         return isolated_cluster.TIMEOUT_SECONDS if is_isolated() else self._timeout_seconds
 
     @timeout_seconds.setter
@@ -75,8 +81,12 @@ def _join_cluster() -> Value:
     except BadArgumentError as error:
         message = str(error).replace("pass peers, or ", "")
         raise ImproperlyConfigured(f"multipaxos cannot join its cluster: {message}") from None
-    if is_isolated():
-        joined.exists("", timeout_seconds=isolated_cluster.TIMEOUT_SECONDS)  # Await the server.
+    settings = supervisor_of(joined).settings
+    is_only_voter = settings.is_local_only or settings.entries == (settings.me,)
+    if is_only_voter and store._awaits_server and not settings.is_server_disabled:
+        # Otherwise the first call of a test, or of a command on a laptop, could time out.
+        with suppress(ClientError):
+            joined.exists("", timeout_seconds=SERVER_START_SECONDS_MAX)
     return joined
 
 
@@ -92,6 +102,7 @@ def open_database(database: int, timeout_seconds: float = TIMEOUT_SECONDS) -> Va
 
 def join_now() -> JoinSettings:
     """Join unless this process has joined, and return the settings. It does not wait."""
+    store._awaits_server = is_isolated()
     return supervisor_of(store).settings
 
 

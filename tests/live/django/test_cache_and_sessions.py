@@ -159,3 +159,21 @@ open_database(14, 100).set("django-session/abcdefgh", "9999999999.000 " + signed
 open_database(15, 100).set("django-cache///:1:n", "7")
 assert (sessions.SessionStore("abcdefgh")["who"], cache.get("n")) == ("Ada", 7)
 """)
+
+
+def test_a_large_value_may_take_longer_than_a_miss(project):
+    project.run_script("""
+from multipaxos import UnknownOutcomeError
+from multipaxos.django import cache_requests
+cache_requests.TIMEOUT_SECONDS = 100
+execute = circuit_breaker.breaker.store.execute
+
+def execute_slowly(*command, timeout_seconds=None):
+    if command[0] == "SET" and timeout_seconds is None:
+        raise UnknownOutcomeError("no answer in time")
+    return execute(*command, timeout_seconds=timeout_seconds)
+
+circuit_breaker.breaker.store.execute = execute_slowly
+cache.set("page", "x" * 2**21)
+assert len(cache.get("page")) == 2**21
+""")

@@ -34,7 +34,7 @@ class WithoutClassData(TestCase):
 
     test_second = test_first
 """
-PYTEST = "pytest --ds hall.settings test_hall.py"
+PYTEST = "pytest -W error::pytest.PytestWarning --ds hall.settings test_hall.py"
 MANAGE = "python manage.py test"
 
 
@@ -95,3 +95,13 @@ def test_pytest_django_is_isolated_even_without_our_plugin(project):
     project.start(f"{PYTEST} -p no:multipaxos -k sold_once", peers=project.peers).finish()
 
     assert not (project.machine.folder / ".multipaxos").exists()
+
+
+def test_plain_unittest_is_refused(project):
+    project.append("plain.py", "import django, hall.shared; django.setup(); len(hall.shared.seats)")
+
+    printed = project.run_failing(
+        "unittest plain", peers=project.peers, DJANGO_SETTINGS_MODULE="hall.settings"
+    )
+
+    assert "would reach real data" in printed
