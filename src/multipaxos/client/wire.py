@@ -6,11 +6,13 @@ An outcome is Chosen (committed), Refused (never takes effect) or Unknown (may t
 
 import json
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import repeat
 from typing import Any, TypeAlias
 
 import hiredis
+import msgspec
 
 from multipaxos.chain.outcomes import Chosen, Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.client.errors import CommandError, ProtocolError, RefusedError
@@ -29,6 +31,8 @@ ARGUMENT_BYTES_MAX = 64 * 1024 * 1024
 The largest argument size, in bytes, that any server accepts. A cluster may have a lower limit,
 which it enforces with an error reply.
 """
+LONG_STRING_BYTES = 4096
+"""A longer string is parsed with msgspec, which is several times as fast."""
 
 _decoder = json.JSONDecoder()
 
@@ -159,6 +163,9 @@ def decode_optional_string(argument: Any) -> str | None:
 
 def from_json(data: bytes) -> Any:
     """Parse the JSON that a server sent, which has no spaces around it. Raises ValueError."""
+    if len(data) > LONG_STRING_BYTES and data.startswith(b'"'):
+        with suppress(ValueError, msgspec.DecodeError):  # msgspec refuses lone surrogates.
+            return msgspec.json.decode(data)
     # This is faster than json.loads, which would guess the encoding and search for spaces twice.
     text = data.decode("utf-8", "surrogatepass")
     value, end = _decoder.raw_decode(text)
