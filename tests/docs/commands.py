@@ -111,7 +111,7 @@ def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
             *_,
         ]:
             pass  # tests/tls and tools/hosts run the instructions for certificates and deployment.
-        case ["kubectl", *_] | [".venv/bin/pip", "download", *_]:
+        case ["kubectl" | "install", *_] | [".venv/bin/pip", "download", *_]:
             pass  # tests/cli looks for the files that they name.
         case [str(pip), "install", str(requirement)] if Path(pip).name == "pip":
             check_requirement(requirement)

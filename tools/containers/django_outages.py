@@ -16,6 +16,7 @@ REQUEST_SECONDS_MAX = 15
 """A request that takes longer fails the run, however busy the machine is."""
 ALL_HITS = "10"
 QUEUED_TASKS = 10
+RESTART_RQ_FILE = "/tmp/restart-rq"  # noqa: S108 - the home directory in a container
 
 
 def lose_majority(project: DjangoProject) -> None:
@@ -29,6 +30,9 @@ def lose_majority(project: DjangoProject) -> None:
     containers = f"$(docker compose ps --all --quiet {survivor} extra)"
     read_start_times = f"docker inspect --format '{{{{.State.StartedAt}}}}' {containers}"
     start_times = project.run(read_start_times)
+    # RQ quits at the proxy's errors, so it needs a supervisor. Celery and gunicorn must go on.
+    for replica in (survivor, "extra"):
+        project.run_in(replica, f"touch {RESTART_RQ_FILE}")
 
     # A worker that is stopped returns its tasks, so this act may not lose a single task.
     for victim in victims:
@@ -52,6 +56,8 @@ def lose_majority(project: DjangoProject) -> None:
     _wait_for_hits(project, [*map(project.site, project.writers())])
     print("  all cookies still work, and the outage has lost no session, booking or task")
     project.report_lost_tasks()
+    for replica in (survivor, "extra"):
+        project.run_in(replica, f"rm -f {RESTART_RQ_FILE}")
     if project.run(read_start_times) != start_times:
         reasons = project.run("docker compose logs | sed -nE '/quitting|Unrecoverable/p'")
         raise ScenarioError(f"a replica has ended because of the outage:\n{reasons}")

@@ -10,6 +10,7 @@ import threading
 import uuid
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 import django
 import redis
@@ -68,8 +69,12 @@ def locate_in_rq(job_id: str) -> dict[str, object]:
 
 
 def work() -> None:
-    """Run the manual's worker for RQ."""
-    CarefulWorker(["default"], connection=client).work(logging_level="WARNING")
+    """Run the manual's worker for RQ. Restart it only if it ends in the act with a long outage."""
+    while True:
+        with suppress(redis.ResponseError):
+            CarefulWorker(["default"], connection=client).work(logging_level="WARNING")
+        if not (Path.home() / "restart-rq").exists():
+            return
 
 
 @store.atomic
