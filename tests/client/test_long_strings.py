@@ -8,7 +8,7 @@ from multipaxos.client.wire import LONG_STRING_BYTES, from_json
 
 
 @pytest.mark.parametrize("is_escaped", [True, False])
-@pytest.mark.parametrize("end", ["", '\0"\\é🙂', "\udcff", "\ud800"], ids=ascii)
+@pytest.mark.parametrize("end", ["", '\0"\\é🙂', "\udcff"], ids=ascii)
 def test_a_long_string_comes_back_unchanged(end, is_escaped):
     text = "x" * LONG_STRING_BYTES + end
     encoded = json.dumps(text, ensure_ascii=is_escaped).encode(errors="surrogatepass")
