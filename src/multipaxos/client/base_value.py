@@ -95,9 +95,8 @@ class BaseValue:
         if timeout_seconds is None:
             outcome = await self._coalescer.execute(arguments, self.timeout_seconds)
         else:
-            outcome = await self._run_in_session(
-                ClientSession.execute, arguments, seconds=timeout_seconds
-            )
+            seconds = check_timeout(timeout_seconds)
+            outcome = await self._coalescer.execute_unbatched(arguments, seconds)
         return match_result_type(outcome, command)
 
     async def _stale_get(self, *key: StrOrBytes, timeout_seconds: Timeout = None) -> StaleValue:

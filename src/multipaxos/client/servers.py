@@ -151,6 +151,8 @@ class Servers:
 
         A call then stays longer with its server, because each change adds a handshake to the load.
         """
+        self.last_success_at: dict[Endpoint, float] = {}
+        """When each server last reported that it had executed a request."""
         self.explain_outage: Callable[[], str] = str
         """Returns what else is known about an outage, for the error of a call; often nothing."""
 
@@ -271,6 +273,8 @@ class Attempts:
     """The attempts to send one request. The servers are tried in rounds until the *deadline*."""
 
     servers: Servers
+    began_at: float
+    """When the call began. Each server gets a share of the time from then until the deadline."""
     deadline: float
     clock: Callable[[], float]
     pause: Callable[[float], Awaitable[None]]
@@ -283,11 +287,13 @@ class Attempts:
     """The number of pauses so far."""
     gave_up: bool = False
     """Whether the attempts were stopped because the next pause would end after the deadline."""
-    _began_at: float = field(init=False)
     _round_began_at: float = field(init=False)
+    _attempt_began_at: float = field(init=False)
+    _overloaded: Endpoint | None = field(default=None, init=False)
+    """The server to try again, because it is only slow."""
 
     def __post_init__(self) -> None:
-        self._began_at = self._round_began_at = self.clock()
+        self._round_began_at = self.clock()
 
     @property
     def is_out_of_time(self) -> bool:
@@ -302,6 +308,7 @@ class Attempts:
         Each untried server gets an equal share of the time, so that an unresponsive server leaves
         time for the others, unless all servers are slow.
         """
+        connected = connected or self._overloaded
         untried = self.servers.endpoints
         if self.tried or connected not in untried:
             if self.tried.issuperset(untried):
@@ -311,8 +318,8 @@ class Attempts:
             untried = tuple(endpoint for endpoint in ordered if endpoint not in self.tried)
         server = connected if connected in untried else untried[0]
         assert server is not None, "an untried server exists"
-        now = self.clock()
-        total_seconds = self.deadline - self._began_at
+        now = self._attempt_began_at = self.clock()
+        total_seconds = self.deadline - self.began_at
         if self.servers.are_slow and total_seconds >= SLOW_ROUND_SECONDS:
             timeout_seconds = max(self.attempt_timeout_seconds, SLOW_ATTEMPT_TIMEOUT_SECONDS)
             seconds = min(timeout_seconds, SLOW_ATTEMPT_FRACTION_MAX * total_seconds)
@@ -326,8 +333,23 @@ class Attempts:
 
     def record_success(self) -> None:
         """Record that the request was answered."""
-        if self.servers.are_slow and self.clock() - self._began_at < QUICK_ANSWER_SECONDS:
+        if self.servers.are_slow and self.clock() - self.began_at < QUICK_ANSWER_SECONDS:
             self.servers.are_slow = False
+
+    def stays_with(self, server: Endpoint, attempt_deadline: float) -> bool:
+        """
+        Return whether to try *server* again, after an attempt that got no reply.
+
+        That is best if the attempt timed out, but in its second half the server still executed
+        other requests of this client. Another server would only forward the request to the same
+        overloaded master.
+        """
+        now = self.clock()
+        midpoint = (self._attempt_began_at + attempt_deadline) / 2
+        was_working = self.servers.last_success_at.get(server, -inf) > midpoint
+        is_only_slow = now >= attempt_deadline and was_working
+        self._overloaded = server if is_only_slow else None
+        return is_only_slow
 
     async def record_failure(self, server: Endpoint) -> None:
         """Do not try *server* again in this round; pause when all have failed."""

@@ -419,6 +419,17 @@ def commands_of(command: Command) -> tuple[Command, ...]:
     return split_request(command).commands if command[0] in PIPELINE_NAMES else (command,)
 
 
+def is_lease_renewal(request: Command) -> bool:
+    """
+    Return whether *request* is a transaction of only PEXPIRE, with which recipes renew leases.
+
+    A lease is lost if its renewal waits too long, so such a request bypasses every send window.
+    """
+    if request[0] != TRANSACTION or "PEXPIRE" not in possible_command_names(request):
+        return False
+    return all(command[0] == "PEXPIRE" for command in commands_of(request))
+
+
 def read_for_condition(condition: Command) -> Command:
     """
     Return a command that reads the keys on which *condition* depends.

@@ -15,7 +15,6 @@ from multipaxos.client.multiplexing.coalescing import (
     CallCoalescer,
     CallResult,
     QueuedCall,
-    send_batch,
 )
 from multipaxos.machines.state_machine import Command
 
@@ -96,7 +95,7 @@ class AsyncCoalescer(CallCoalescer[AsyncQueuedCall]):
     async def _send_and_answer(
         self, queue: BatchQueue[AsyncQueuedCall], calls: Sequence[AsyncQueuedCall]
     ) -> None:
-        await send_batch(self._pool, calls)
+        await self._send_batch(queue, calls)
         # The callers that just got their answers may call again before this task is done. Make
         # those calls wait, so that they share the next request.
         queue.defers_new_calls = True

@@ -6,6 +6,8 @@ is unaffected. Otherwise the call waits until a request is answered, and is sent
 waiting calls. A request keeps its id through all attempts, so each call in it is applied at most
 once. Only calls with the same command name share a request, so that a quick command does not wait
 for a slow one.
+
+Each request, whether batched or not, may then have to wait for a slow cluster (:mod:`.throttle`).
 """
 
 import threading
@@ -20,6 +22,7 @@ import msgspec
 
 from multipaxos.chain.outcomes import Chosen, Outcome, Refused, Unknown
 from multipaxos.client.errors import ClientError
+from multipaxos.client.multiplexing.throttle import Throttle
 from multipaxos.client.protocol.command_kinds import SLOW_OR_RETURNING_OLD_VALUE
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.sessions.session import ClientSession
@@ -31,6 +34,7 @@ from multipaxos.machines.pipelines import (
     PIPELINE_COMMANDS_MAX,
     PIPELINE_NAMES,
     RESEND_ALONE,
+    is_lease_renewal,
 )
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import escapes, value_from_bytes
@@ -43,8 +47,8 @@ while the servers are still agreeing on the first.
 """
 QUEUE_WAIT_SECONDS_MAX = 0.05
 """
-The longest time, in seconds, that a call waits in the queue. After that, the call is sent even if
-IN_FLIGHT_MAX requests are already in flight.
+The longest time, in seconds, that a call waits for others to join it. After that, its batch is
+formed even if IN_FLIGHT_MAX requests are already in flight.
 """
 QUEUE_WAIT_FRACTION_MAX = 0.05
 """The largest fraction of its timeout that a call may spend waiting in the queue."""
@@ -141,13 +145,14 @@ class CallCoalescer(ABC, Generic[C]):
         self._queues: dict[tuple[str, float], BatchQueue[C]] = {}
         """The queues, by command name and timeout."""
         self._lock = threading.Lock()
+        self._throttle = Throttle(self._pool)
 
     async def execute(self, command: Command, timeout_seconds: float) -> Outcome:
         """Return the outcome of *command*."""
         check_for_fork()
+        if self._is_interruptible() or not can_batch(command):
+            return await self.execute_unbatched(command, timeout_seconds)
         deadline = self._pool.clock() + timeout_seconds
-        if self._is_batching_disabled() or not can_batch(command):
-            return await self._execute_unbatched(command, deadline)
         key = command[0].upper(), timeout_seconds
         with self._lock:
             queue = self._queues.get(key)
@@ -161,24 +166,64 @@ class CallCoalescer(ABC, Generic[C]):
                 queue.waiting.append(call)
         if call is None:
             try:
-                return await self._execute_unbatched(command, deadline)
+                return await self._send_alone(command, timeout_seconds, deadline)
             finally:
                 self._end_request(queue)
         answer = await self._wait(queue, call)
         if answer is None:
-            return await self._execute_unbatched(command, deadline)
+            return await self._send_alone(command, timeout_seconds, deadline)
         if isinstance(answer, ClientError):
             # An exception holds the traceback of where it was raised, so each caller raises its own
             # copy.
             raise copy(answer)
         return answer
 
-    def _is_batching_disabled(self) -> bool:
-        """Return whether the current thread must send all its calls without batching."""
+    async def execute_unbatched(self, command: Command, timeout_seconds: float) -> Outcome:
+        """Return the outcome of *command*, which gets a request of its own."""
+        check_for_fork()
+        deadline = self._pool.clock() + timeout_seconds
+        # The session refuses an invalid command without sending it.
+        if self._is_interruptible() or refusal_if_invalid(command) or is_lease_renewal(command):
+            return await self._pool.run(ClientSession.execute, command, deadline=deadline)
+        return await self._send_alone(command, timeout_seconds, deadline)
+
+    def _is_interruptible(self) -> bool:
+        """Return whether a signal can interrupt the caller, so that no call may wait for it."""
         return False
 
-    def _execute_unbatched(self, command: Command, deadline: float) -> Awaitable[Outcome]:
-        return self._pool.run(ClientSession.execute, command, deadline=deadline)
+    def _send_alone(
+        self, command: Command, timeout_seconds: float, deadline: float
+    ) -> Awaitable[Outcome]:
+        return self._throttle.execute(
+            [command], lambda: command, timeout_seconds=timeout_seconds, deadline=deadline
+        )
+
+    async def _send_batch(self, queue: BatchQueue[C], calls: Sequence[C]) -> None:
+        """Send the commands of all *calls* in one request, and give each its outcome."""
+
+        def pack_wanted_calls() -> RawCommand | None:
+            nonlocal calls
+            calls = [call for call in calls if not call.is_abandoned]
+            return _batch_command(calls) if calls else None
+
+        # Use the deadline of the oldest caller for the whole batch. That deadline is the earliest,
+        # and the other callers' deadlines are only slightly later.
+        deadline = calls[0].deadline
+        answers: Sequence[CallResult]
+        try:
+            outcome = await self._throttle.execute(
+                [call.command for call in calls],
+                pack_wanted_calls,
+                timeout_seconds=queue.timeout_seconds,
+                deadline=deadline,
+            )
+        except ClientError as error:
+            answers = [error] * len(calls)
+        else:
+            is_past_deadline = self._pool.clock() >= deadline
+            answers = _split_outcome(outcome, len(calls), is_past_deadline=is_past_deadline)
+        for call, answer in zip(calls, answers, strict=True):
+            call.deliver(answer)
 
     @abstractmethod
     async def _wait(self, queue: BatchQueue[C], call: C) -> CallResult:
@@ -210,22 +255,6 @@ def can_batch(command: Command) -> bool:
     name = command[0].upper()
     has_get = name == "SET" and any(argument.upper() in ("GET", b"GET") for argument in command[3:])
     return not (has_get or name in NEVER_BATCHED)
-
-
-async def send_batch(pool: SessionPool, calls: Sequence[QueuedCall]) -> None:
-    """Send the commands of all *calls* in one request, and give each its outcome."""
-    # Use the deadline of the oldest caller for the whole batch. That deadline is the earliest, and
-    # the other callers' deadlines are only slightly later.
-    deadline = calls[0].deadline
-    answers: Sequence[CallResult]
-    try:
-        outcome = await pool.run(ClientSession.execute, _batch_command(calls), deadline=deadline)
-    except ClientError as error:
-        answers = [error] * len(calls)
-    else:
-        answers = _split_outcome(outcome, len(calls), is_past_deadline=pool.clock() >= deadline)
-    for call, answer in zip(calls, answers, strict=True):
-        call.deliver(answer)
 
 
 def _batch_command(calls: Sequence[QueuedCall]) -> RawCommand:

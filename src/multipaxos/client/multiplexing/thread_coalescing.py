@@ -15,7 +15,6 @@ from multipaxos.client.multiplexing.coalescing import (
     CallCoalescer,
     CallResult,
     QueuedCall,
-    send_batch,
 )
 from multipaxos.machines.state_machine import Command
 
@@ -64,9 +63,9 @@ class ThreadCoalescer(CallCoalescer[ThreadQueuedCall]):
     _call_type = ThreadQueuedCall
 
     @override
-    def _is_batching_disabled(self) -> bool:
-        # The main thread never batches its calls. A signal such as Ctrl+C interrupts that thread,
-        # and must not abort a request that carries other threads' calls.
+    def _is_interruptible(self) -> bool:
+        # A signal such as Ctrl+C interrupts the main thread at any point. It must not abort a
+        # request that carries other threads' calls, nor leave a place in a send window taken.
         return threading.current_thread() is threading.main_thread()
 
     @override
@@ -85,7 +84,7 @@ class ThreadCoalescer(CallCoalescer[ThreadQueuedCall]):
                 break
         if call.batch_to_send:
             try:
-                await send_batch(self._pool, call.batch_to_send)
+                await self._send_batch(queue, call.batch_to_send)
             finally:
                 self._end_request(queue, call.batch_to_send)
         return call.answer

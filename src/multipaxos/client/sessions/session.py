@@ -160,9 +160,14 @@ class ClientSession:
         server, _ = await self.query(None, deadline=deadline)
         return server
 
-    async def execute(self, command: RawCommand, *, deadline: float) -> Outcome:
+    async def execute(
+        self, command: RawCommand, *, deadline: float, began_at: float | None = None
+    ) -> Outcome:
         """
         Send *command* and return its outcome. Retries reuse the request id.
+
+        If the call has waited in a queue, *began_at* says since when. It then makes fewer attempts
+        instead of shorter ones, which a slow server could not answer.
 
         Raises NotReachableError, AuthenticationError or ClosedError only when it is certain that
         nothing was sent.
@@ -175,14 +180,13 @@ class ClientSession:
         self.uses_bytes |= wants_bytes
         await self._try_connect_to_master(self.master, deadline)
         state = RequestState(self.servers.explain_outage)
-        attempts = self._attempts(deadline)
+        attempts = self._attempts(deadline, began_at)
         attempts.attempt_timeout_seconds += sum(map(len, command)) / BYTES_PER_SECOND_MIN
         scans_keyspace = command[0].upper() in KEYSPACE_SCANS
-        if scans_keyspace:
-            # A read that scans all keys may be slow at any server. So first send MULTIPAXOS HELLO,
-            # whose reply shows that the server is not hung, and then give the server all the time
-            # that is left.
-            self._last_reply_at = -inf
+        # A read that scans all keys may be slow at any server. So first send MULTIPAXOS HELLO,
+        # whose reply shows that the server is not hung, and then give the server all the time that
+        # is left.
+        self._last_reply_at = -inf if scans_keyspace else self._last_reply_at
         while not attempts.is_out_of_time:
             server, attempt_deadline = attempts.next(self.server)
             try:
@@ -198,6 +202,8 @@ class ClientSession:
                         reply = await self.round_trip(request.packed(), deadline=attempt_deadline)
                 except (NoReplyError, ProtocolError) as error:
                     state.record_unanswered(server, str(error))
+                    if attempts.stays_with(server, attempt_deadline):
+                        continue
                 else:
                     if outcome := state.handle_reply(server, reply, wants_bytes=wants_bytes):
                         attempts.record_success()
@@ -407,9 +413,10 @@ class ClientSession:
 
     # -- private helpers ---------------------------------------------------------------------------
 
-    def _attempts(self, deadline: float) -> Attempts:
+    def _attempts(self, deadline: float, began_at: float | None = None) -> Attempts:
         return Attempts(
             servers=self.servers,
+            began_at=self.clock() if began_at is None else began_at,
             deadline=deadline,
             clock=self.clock,
             pause=self.backend.pause,
@@ -489,6 +496,7 @@ class ClientSession:
     def _record_outcome(self, server: Endpoint, outcome: Outcome) -> Outcome:
         if isinstance(outcome, Chosen):
             self.progress.observe(outcome.link + 1, server)
+            self.servers.last_success_at[server] = self._last_reply_at
             self.has_succeeded = True
         return outcome
 

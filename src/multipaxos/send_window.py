@@ -1,0 +1,99 @@
+"""
+Backpressure: keeps a backlog of requests where they can still be dropped.
+
+A request that has been sent costs the cluster its work, even if its caller has given up. So a
+cluster that is sent more than it can serve soon works only for callers that have left. Clients and
+servers prevent that by sending only as much as is answered in good time.
+"""
+
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Generic, TypeVar
+
+R = TypeVar("R", bound=Hashable)
+
+INITIAL_SIZE = 256 * 1024
+"""The limit of a new window. It lets a burst to a healthy cluster leave at once."""
+
+
+class SendWindow(Generic[R]):
+    """
+    Limits the total size of the requests in flight, and queues the rest.
+
+    The limit adapts so that an answer takes about *target_seconds*. While requests wait, each
+    quicker answer raises the limit, and the quicker the more. A request that takes longer, or is
+    never answered, is not replaced by another one. The limit never falls below *size_min*.
+
+    The oldest waiting request goes next, unless it has too little time left for an answer. That
+    shows an overload, in which some requests must fail. The newest then goes next, so that those
+    that are sent succeed.
+
+    With *deadlines_are_guesses*, a request that still waits after its deadline has a more patient
+    caller than was assumed, and goes next.
+
+    The window reads no clock and has no lock.
+    """
+
+    def __init__(
+        self, *, target_seconds: float, size_min: int, deadlines_are_guesses: bool = False
+    ) -> None:
+        self.waiting: OrderedDict[R, tuple[int, float]] = OrderedDict()
+        """The size and the deadline of each waiting request, oldest first."""
+        self.in_flight: dict[R, tuple[int, float]] = {}
+        """The size of each request in flight, and when it was sent."""
+        self._target_seconds = target_seconds
+        self._size_min = size_min
+        self._deadlines_are_guesses = deadlines_are_guesses
+        self._size_in_flight = 0
+        self._limit: float = INITIAL_SIZE
+        self._last_answer_seconds = 0.0
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a new request would be sent at once."""
+        return self._size_in_flight < self._limit and not self.waiting
+
+    def add(self, request: R, *, size: int, now: float, deadline: float) -> bool:
+        """Return True if *request* may be sent now. Otherwise it waits for :meth:`take_ready`."""
+        # However large a request is, it leaves room for another one.
+        size = min(size, self._size_min // 2)
+        if self.is_open:
+            self._start(request, size, now)
+            return True
+        self.waiting[request] = size, deadline
+        return False
+
+    def remove(self, request: R, *, now: float, is_answered: bool) -> None:
+        """Forget *request*, whether it waits, is in flight, or is unknown."""
+        if request not in self.in_flight:
+            self.waiting.pop(request, None)
+            return
+        size, sent_at = self.in_flight.pop(request)
+        self._size_in_flight -= size
+        seconds = now - sent_at
+        if is_answered:
+            self._last_answer_seconds = seconds
+        if not is_answered or seconds > self._target_seconds:
+            self._limit = max(self._size_min, min(self._limit, self._size_in_flight))
+        elif self.waiting:
+            # Squared, so that the limit slows down well before answers become late.
+            self._limit += size * (1 - seconds / self._target_seconds) ** 2
+
+    def take_ready(self, now: float) -> list[R]:
+        """Return the waiting requests that may be sent now. They count as in flight."""
+        ready = []
+        while self.waiting and self._size_in_flight < self._limit:
+            request, (size, _) = self.waiting.popitem(last=self._is_oldest_hopeless(now))
+            self._start(request, size, now)
+            ready.append(request)
+        return ready
+
+    def _is_oldest_hopeless(self, now: float) -> bool:
+        _, deadline = next(iter(self.waiting.values()))
+        if self._deadlines_are_guesses and now > deadline:
+            return False
+        return deadline - now < 2 * self._last_answer_seconds
+
+    def _start(self, request: R, size: int, now: float) -> None:
+        self.in_flight[request] = size, now
+        self._size_in_flight += size
