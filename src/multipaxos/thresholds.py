@@ -70,6 +70,14 @@ Only a dry run shows whether a write grows the state, and whether it may use the
 beyond the quota. The distance covers what other requests may add before the write is applied.
 """
 
+WRITE_WINDOW_CHARACTERS_MIN = 24 * 1024
+"""
+A server or a proxy keeps writes of this total size in flight, however slow the cluster is.
+
+Less would make the links smaller, which cannot help a slow disk. With more, the links on a thin
+network would take so long that the master loses its lease.
+"""
+
 # -------------------------------------------------------------------------------- the server's loop
 
 CLIENT_SLICE_SECONDS = 0.025

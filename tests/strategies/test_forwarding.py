@@ -45,6 +45,7 @@ from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.strategies.forwarding import (
     FORWARD_CHARACTERS_MAX,
     FORWARDS_AT_ONCE_MAX,
+    PROBE_CHARACTERS_MAX,
     RESENT_CHARACTERS_MAX,
 )
 
@@ -65,6 +66,21 @@ def follower() -> ManualReplica:
     """Return a started follower of the master B."""
     server = ManualReplica(FORWARDING, state=LED_BY_B)
     server.start()
+    return server
+
+
+def resend_backlog(server: ManualReplica) -> Outbox:
+    """Let the master decide only the updates of a first retransmission, and return the second."""
+    _, probe = sent_messages(server.timeout(Timer.FORWARD), Forward)[0]
+    assert isinstance(probe, Forward)
+    server.decide(link_with_updates(*probe.updates))
+    return server.timeout(Timer.FORWARD)
+
+
+def follower_with_large_update() -> ManualReplica:
+    """Return a follower whose first retransmission has room for only this update."""
+    server = follower()
+    server.write("x" * PROBE_CHARACTERS_MAX, client="probe")
     return server
 
 
@@ -181,11 +197,11 @@ def test_links_of_other_kinds_forward_nothing() -> None:
 
 def test_forwarding_is_limited_to_a_batch_at_a_time() -> None:
     """A long queue must not become one burst of datagrams."""
-    server = follower()
+    server = follower_with_large_update()
     for number in range(100):
         server.write("x", client=f"client-{number}")
 
-    outbox = server.timeout(Timer.FORWARD)
+    outbox = resend_backlog(server)
 
     (uid, forward), (another, same) = sent_messages(outbox, Forward)
     assert (uid, another) == ("B", "C")
@@ -193,6 +209,22 @@ def test_forwarding_is_limited_to_a_batch_at_a_time() -> None:
     assert isinstance(forward, Forward)
     assert len(forward.updates) == FORWARDS_AT_ONCE_MAX == 64
     assert forward.updates[0] == write_update("x", client="client-0")
+
+
+@pytest.mark.parametrize("decided_count", [0, 3, 20])
+def test_a_master_that_is_only_slow_does_not_get_the_backlog_again(decided_count: int) -> None:
+    server = follower()
+    updates = [write_update("x" * 3000, client=f"client-{number}") for number in range(50)]
+    for update in updates:
+        server.write("x" * 3000, client=update.client)
+    server.timeout(Timer.FORWARD)
+    if decided_count:
+        server.decide(link_with_updates(*updates[:decided_count]))
+
+    outbox = server.timeout(Timer.FORWARD)
+
+    resent = {forward for _, forward in sent_messages(outbox, Forward)}
+    assert resent == {Forward(updates=(updates[decided_count],))}
 
 
 def test_an_update_is_not_sent_straight_back_to_where_it_came_from() -> None:
@@ -330,28 +362,26 @@ def test_updates_that_wait_for_a_dead_master_are_proposed_after_its_lease() -> N
 
 @pytest.mark.parametrize("excess, sizes", [(0, [2]), (1, [1, 1])])
 def test_a_message_takes_updates_up_to_its_limit(excess: int, sizes: list[int]) -> None:
-    server = follower()
+    server = follower_with_large_update()
     server.write("", client="first")
     server.write(
         "x" * (FORWARD_CHARACTERS_MAX - 2 * write_update("").characters + excess), client="second"
     )
 
-    forwards = [
-        message for uid, message in sent_messages(server.timeout(Timer.FORWARD)) if uid == "B"
-    ]
+    forwards = [message for uid, message in sent_messages(resend_backlog(server)) if uid == "B"]
 
     assert [len(message.updates) for message in forwards if isinstance(message, Forward)] == sizes
 
 
 def test_large_updates_do_not_share_a_message() -> None:
     """A message with 64 values of a megabyte each would exceed every transport's limit."""
-    server = follower()
+    server = follower_with_large_update()
     third = FORWARD_CHARACTERS_MAX // 3
     full_length = FORWARD_CHARACTERS_MAX
     for number, length in enumerate([third] * 4 + [full_length] * 2 + [1] * 3):
         server.write("x" * length, client=f"client-{number}")
 
-    outbox = server.timeout(Timer.FORWARD)
+    outbox = resend_backlog(server)
 
     forwards = [
         forward.updates

@@ -25,7 +25,7 @@ from multipaxos.front_end.requests.interface import OnOutcome
 from multipaxos.machines.chunking import chunks_of, count_characters
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
-from multipaxos.machines.pipelines import READ_PIPELINE, LargeRequest
+from multipaxos.machines.pipelines import READ_PIPELINE, LargeRequest, is_lease_renewal
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.proxy.deferred_reads import DeferredReads, deferred_reply_length
 from multipaxos.proxy.server_connection import ProxyEnvironment
@@ -132,6 +132,7 @@ class ProxySessionPool:
         call = ServerCall(
             build_message, on_outcome, is_write, size, on_overdue=submission.on_overdue
         )
+        call.is_throttled = is_write and not is_lease_renewal(command)
         submission.call = self._upstream.add(call)
 
     def _submit_internal(self, command: Command, on_outcome: OnOutcome) -> None:
@@ -248,6 +249,7 @@ class ProxyRequests:
         since: int | None = None,  # noqa: ARG002 - ProxySessionPool computes it
         is_divisible: bool = False,
         will_flush: bool = False,
+        is_impatient: bool = False,  # noqa: ARG002 - a proxy keeps the order
         on_overdue: OnOutcome | None = None,
     ) -> None:
         """Submit *command* to the cluster. It is applied at most once, even if it is resent."""

@@ -28,7 +28,8 @@ from multipaxos.proxy.server_connection import (
     ServerConnection,
     ServerSocket,
 )
-from multipaxos.thresholds import SMALL_REQUEST_CHARACTERS
+from multipaxos.send_window import SendWindow
+from multipaxos.thresholds import SMALL_REQUEST_CHARACTERS, WRITE_WINDOW_CHARACTERS_MIN
 
 TICK_SECONDS = 0.1
 AVOID_SERVER_SECONDS = 1.0
@@ -52,6 +53,10 @@ The rule does not apply to requests (calls that submit a command).
 """
 IN_FLIGHT_BYTES_MAX = 4 * 2**20
 """The limit on the total size of the requests in flight. Further requests wait in a queue."""
+WRITE_SECONDS_TARGET = 0.5
+"""If writes take longer, fewer are sent. A backlog at the server would delay all its clients."""
+CLIENT_PATIENCE_SECONDS = 5.0
+"""How long a Redis client is assumed to wait for a reply, as redis-py does by default."""
 SCRIPT_BLOCKED_BYTES_MAX = 64 * 2**20
 """Up to this total size, the requests that wait for a slow Lua script do not count as in flight."""
 SCRIPT_BLOCKED_POLL_SECONDS = 0.02
@@ -78,6 +83,8 @@ class ServerCall:
     The number of characters in the command if the call is a request; otherwise 0. It counts against
     IN_FLIGHT_BYTES_MAX.
     """
+    is_throttled: bool = False
+    """Whether this request must wait for the send window."""
     is_blocking: bool = False
     """Whether this call asks the server to wait on behalf of a blocked client, as for BLPOP."""
     on_overdue: Callable[[Unknown], None] | None = None
@@ -131,7 +138,8 @@ class Upstream:
         """When a server was last known to be usable."""
         self.calls: dict[int, ServerCall] = {}
         """
-        The calls that have no outcome yet, by number, except for those that wait in ``_queued``.
+        The calls that have no outcome yet, by number, except for those that wait in ``_window`` or
+        ``_queued``.
         """
         self.retries = 0
         self.timeouts = 0
@@ -156,6 +164,12 @@ class Upstream:
         self.on_blocked_by_script: Callable[[], None] = lambda: None
         self._queued: OrderedDict[ServerCall, None] = OrderedDict()
         """The requests that wait because the number or size of requests in flight is at a limit."""
+        self._window = SendWindow[ServerCall](
+            target_seconds=WRITE_SECONDS_TARGET,
+            size_min=WRITE_WINDOW_CHARACTERS_MIN,
+            deadlines_are_guesses=True,
+        )
+        """Holds writes back before they get that far, if the cluster is slow."""
         self._is_flush_scheduled = False
         self._timer = Timeout()
         self._timer.set(self._clock, 0, self._tick)
@@ -163,7 +177,8 @@ class Upstream:
     @property
     def pending_request_count(self) -> int:
         """How many requests have no outcome yet."""
-        return len(self._in_flight_sizes) + len(self.blocked_by_script) + len(self._queued)
+        unsent_count = len(self._queued) + len(self._window.waiting)
+        return len(self._in_flight_sizes) + len(self.blocked_by_script) + unsent_count
 
     def usable_connections(self) -> list[ServerConnection]:
         """Return the connections whose servers can be used now."""
@@ -192,19 +207,41 @@ class Upstream:
             self.calls[call.number] = call
             self._send_later([call])
             self.flush_soon()
-        elif self._queued or not self._admit(call):
-            self._queued[call] = None
+        elif not call.is_throttled or self._enter_window(call):
+            self._admit_or_queue(call)
         return call
 
-    def cancel(self, call: ServerCall) -> bool:
+    def _enter_window(self, call: ServerCall) -> bool:
+        now = self._clock.seconds()
+        deadline = now + CLIENT_PATIENCE_SECONDS
+        return self._window.add(call, size=call.size, now=now, deadline=deadline)
+
+    def _leave_window(self, call: ServerCall, *, is_answered: bool) -> None:
+        if call.is_throttled:
+            now = self._clock.seconds()
+            self._window.remove(call, now=now, is_answered=is_answered)
+            for ready in self._window.take_ready(now):
+                self._admit_or_queue(ready)
+                self.flush_soon()
+
+    def _admit_or_queue(self, call: ServerCall) -> None:
+        if self._queued or not self._admit(call):
+            self._queued[call] = None
+
+    def _pending_calls(self) -> Iterable[ServerCall]:
+        return chain(self.calls.values(), self._queued, self._window.waiting)
+
+    def cancel(self, call: ServerCall, *, is_answered: bool = False) -> bool:
         """Forget *call*, which a server may still have. Return whether it was still unanswered."""
-        if not (self.calls.pop(call.number, None) or call in self._queued):
+        is_unsent = call in self._queued or call in self._window.waiting
+        if not (self.calls.pop(call.number, None) or is_unsent):
             return False
         if self._in_flight_sizes.pop(call, None) is None:
             self.blocked_by_script.pop(call, None)
         if self._unsent or self._unsent_blocking or self._to_retry or self._queued:
             for table in (self._unsent, self._unsent_blocking, self._to_retry, self._queued):
                 table.pop(call, None)
+        self._leave_window(call, is_answered=is_answered)
         # Drop the callback, to break a reference cycle that could keep a large command in memory.
         call.on_outcome = lambda _: None
         return True
@@ -320,7 +357,7 @@ class Upstream:
         if not was_down:
             self.last_usable_at = self._clock.seconds()
         elif best is not None:
-            for call in chain(self.calls.values(), self._queued):
+            for call in self._pending_calls():
                 call.deadline = inf
         if was_down or self._unsent_blocking:
             self.flush_soon()
@@ -337,6 +374,7 @@ class Upstream:
             if call in self._in_flight_sizes and call.size <= free_bytes:
                 self.blocked_by_script[call] = self._in_flight_sizes.pop(call)
                 free_bytes -= call.size
+                self._leave_window(call, is_answered=False)
         if len(self.blocked_by_script) > count:
             self.on_blocked_by_script()
             self.flush_soon()
@@ -429,7 +467,7 @@ class Upstream:
         self._send_later(self._to_retry)
         self._to_retry.clear()
         if self.why_unavailable:
-            stuck = dict.fromkeys(chain(self.calls.values(), self._queued), self.why_unavailable)
+            stuck = dict.fromkeys(self._pending_calls(), self.why_unavailable)
         for call, reason in stuck.items():
             if not call.size and now - call.stuck_at > OUTAGE_RESET_SECONDS:
                 call.deadline = inf
@@ -453,7 +491,7 @@ class Upstream:
 
     def _complete(self, call: ServerCall, outcome: Outcome) -> None:
         on_outcome = call.on_outcome
-        self.cancel(call)
+        self.cancel(call, is_answered=True)
         on_outcome(outcome)
         if self._queued or self._unsent:
             self.flush_soon()

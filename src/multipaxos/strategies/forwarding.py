@@ -27,6 +27,8 @@ FORWARD_CHARACTERS_MAX = 48 * 1024
 """Roughly the most characters after a message's first update, so it usually fits a datagram."""
 RESENT_CHARACTERS_MAX = 2**20
 """The most characters that are sent again at once, unless the oldest update alone has more."""
+PROBE_CHARACTERS_MAX = 4 * 1024
+"""The limit that replaces RESENT_CHARACTERS_MAX while the leader may be only slow."""
 LOST_LINKS_PER_BROADCAST = 3
 """Without a leader, a script is broadcast whenever this many of its proposals have lost."""
 
@@ -60,6 +62,8 @@ class Forwarding(BaseReplicatedValue):
         """The updates to send at the end of this event."""
         self._oldest_waiting: RequestID | None = None
         """The head of the queue when the retransmission timer was set."""
+        self._first_not_resent: RequestID | None = None
+        """The oldest update that the last retransmission left out."""
         self._relayed_from: dict[RequestID, PeerID] = {}
         """The server that each relayed update came from."""
         self._is_master_new = False
@@ -216,10 +220,16 @@ class Forwarding(BaseReplicatedValue):
         waiting: Iterable[Update] = self.queue.values()
         if self.held:
             waiting = sorted(waiting, key=lambda update: update.request_id in self.held)
-        oldest = tuple(islice(waiting, self.forwards_at_once_max))
-        totals = accumulate(update.characters for update in oldest)
-        count = sum(total <= RESENT_CHARACTERS_MAX for total in totals)
-        self._forward_undecided(oldest[: max(at_least, count)])
+        oldest = tuple(islice(waiting, self.forwards_at_once_max + 1))
+        # If the leader has decided exactly what was resent, it lacks the rest too. Otherwise it may
+        # be only slow, and a copy of the backlog would slow it further.
+        is_rest_lost = bool(oldest) and oldest[0].request_id == self._first_not_resent
+        characters_max = RESENT_CHARACTERS_MAX if is_rest_lost else PROBE_CHARACTERS_MAX
+        totals = accumulate(update.characters for update in oldest[: self.forwards_at_once_max])
+        count = max(at_least, sum(total <= characters_max for total in totals))
+        if count:
+            self._first_not_resent = oldest[count].request_id if count < len(oldest) else None
+        self._forward_undecided(oldest[:count])
 
     def _forward_undecided(self, updates: Sequence[Update]) -> None:
         # settle() answers an update whose outcome is known here, so the master need not get it.

@@ -219,6 +219,7 @@ class RequestSubmitter:
                 self._on_outcome,
                 since=earliest_link,  # No link before it can hold a previous attempt.
                 is_divisible=len(actions) > 1,
+                is_impatient=has_client_id,
             )
 
     def _is_coalesced(self, pending: PendingRequest) -> bool:

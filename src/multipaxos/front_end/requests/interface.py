@@ -39,6 +39,7 @@ class Requests(Protocol):
         since: int | None = None,
         is_divisible: bool = False,
         will_flush: bool = False,
+        is_impatient: bool = False,
         on_overdue: OnOutcome | None = None,
     ) -> None:
         """
@@ -54,6 +55,9 @@ class Requests(Protocol):
 
         *is_divisible* says that the request is a pipeline whose commands the caller could also
         submit one by one. It may be refused as a whole: see :func:`must_split_pipeline`.
+
+        *is_impatient* says that the client soon tries another server if it gets no answer. In an
+        overload, newer requests may then overtake this one.
 
         A proxy normally gives up on a request that times out. But if *on_overdue* is given, the
         proxy calls that function at the timeout, and keeps waiting for the real outcome.

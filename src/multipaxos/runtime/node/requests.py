@@ -23,6 +23,8 @@ from multipaxos.runtime.node.admission import Admission
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.costly_reads import READ_BARRIER, CostlyReads
 from multipaxos.runtime.node.rolling_upgrade import to_compatible_request
+from multipaxos.runtime.node.timestamps import refresh_timestamp
+from multipaxos.runtime.node.write_throttle import WriteThrottle
 from multipaxos.thresholds import SUBMIT_BATCH_MAX
 from multipaxos.trace.events import TraceObserver
 
@@ -101,6 +103,9 @@ class ServerRequests:
         """The callbacks that wait for each request. A retry of a request adds a second callback."""
         self._batch: list[Request] = []
         """The admitted requests that go to the protocol with the next flush."""
+        self._throttle = WriteThrottle(clock.seconds, replica.settings.retransmit_seconds)
+        self._impatient: set[RequestID] = set()
+        """The requests that must pass the throttle once they are admitted."""
         self._reads: dict[RequestID, Command] = {}
         """The reads that were admitted, and that the protocol has yet to answer."""
         self._is_flush_scheduled = False
@@ -119,6 +124,7 @@ class ServerRequests:
         since: int | None = None,
         is_divisible: bool = False,
         will_flush: bool = False,
+        is_impatient: bool = False,
         on_overdue: OnOutcome | None = None,  # noqa: ARG002 - a server never gives up
     ) -> None:
         """
@@ -126,18 +132,19 @@ class ServerRequests:
 
         The callback may be called before this method returns. *since* is the first link that could
         hold an earlier attempt. *is_divisible* marks a pipeline that the caller could split.
+        *is_impatient* lets the throttle hold a write back.
         """
         self._callbacks.setdefault(request_id, []).append(on_outcome)
+        if is_impatient:
+            self._impatient.add(request_id)
         if self._trace is not None:
             self._traced[request_id] = command
             self._trace.called(request_id, command)
         self.admission.admit((request_id, command, since), is_divisible=is_divisible)
         if len(self._batch) >= SUBMIT_BATCH_MAX:
             self.flush()
-        elif self._batch and not (will_flush or self._is_flush_scheduled):
-            self._is_flush_scheduled = True
-            # Flush without delay, so that a lone request does not wait for others to join it.
-            self._clock.callLater(0, self._run_scheduled_flush)
+        elif not will_flush:
+            self._flush_soon()
 
     def flush(self) -> None:
         """
@@ -170,7 +177,7 @@ class ServerRequests:
         if for_reads and replica.lease is not None:
             # The master can always accept a read, which is neither queued nor saved to disk.
             return True
-        batch_size = len(self._batch)
+        batch_size = len(self._batch) + len(self._throttle.waiting)
         may_be_full = len(replica.queue) + batch_size >= replica.queue_max
         if may_be_full and not replica.has_room(batch_size):
             self._poll_timer.set(self._clock, FULL_QUEUE_POLL_SECONDS, self.resume)
@@ -186,6 +193,7 @@ class ServerRequests:
         if not self.driver.halted:
             for update in filter(None, map(self._replica.queue.get, request_ids)):
                 self.admission.block_on_script(update.request_id, update.command)
+                self._leave_throttle(update.request_id, is_answered=False)
             self.on_blocked_by_script()
 
     def after_barrier(self, on_outcome: OnOutcome) -> Callable[[], None]:
@@ -222,7 +230,11 @@ class ServerRequests:
         if not callbacks:
             self._callbacks.pop(request_id, None)
             self._reads.pop(request_id, None)
-            self.admission.abandon(request_id)
+            self._impatient.discard(request_id)
+            if request_id in self._throttle.waiting:
+                self._release(request_id, is_answered=False)
+            else:
+                self.admission.abandon(request_id)
             self._trace_return(request_id, ABANDONED)
 
     def withdraw(self, request_id: RequestID) -> None:
@@ -230,7 +242,7 @@ class ServerRequests:
         self._batch = [request for request in self._batch if request[0] != request_id]
         self._callbacks.pop(request_id, None)
         self._reads.pop(request_id, None)
-        self.admission.release(request_id)
+        self._release(request_id, is_answered=False)
         self._trace_return(request_id, ABANDONED)
         self.driver.run(self._replica.withdraw_update, request_id)
 
@@ -275,14 +287,32 @@ class ServerRequests:
             request = compatible
         if is_read:
             self._reads[request_id] = command
-        self._batch.append(request)
+        if is_read or request_id not in self._impatient or self._throttle.add(request):
+            self._batch.append(request)
+
+    def _release(self, request_id: RequestID, *, is_answered: bool) -> None:
+        """Give the places of a request that has ended to the requests that wait."""
+        self.admission.release(request_id)
+        self._impatient.discard(request_id)
+        self._leave_throttle(request_id, is_answered=is_answered)
+
+    def _leave_throttle(self, request_id: RequestID, *, is_answered: bool) -> None:
+        for ready_id, command, since in self._throttle.remove(request_id, is_answered=is_answered):
+            self._batch.append((ready_id, refresh_timestamp(self._replica.machine, command), since))
+            self._flush_soon()
+
+    def _flush_soon(self) -> None:
+        if self._batch and not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
+            # Flush without delay, so that a lone request does not wait for others to join it.
+            self._clock.callLater(0, self._run_scheduled_flush)
 
     def _run_scheduled_flush(self) -> None:
         self._is_flush_scheduled = False
         self.flush()
 
     def _finish(self, request_id: RequestID, outcome: Outcome) -> None:
-        self.admission.release(request_id)
+        self._release(request_id, is_answered=True)
         if self._traced:
             self._trace_return(request_id, outcome)
         # There may be no callback left to call, if the client has gone away.
