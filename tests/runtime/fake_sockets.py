@@ -127,6 +127,7 @@ class FakePort:
     factory: Any
     address: tuple[str, int]
     is_open: bool = True
+    socket: FakeSocket = field(default_factory=FakeSocket)
 
     def stopListening(self) -> None:  # noqa: N802 - Twisted's name
         self.is_open = False

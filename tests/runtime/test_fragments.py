@@ -98,6 +98,24 @@ def test_whole_messages_from_the_host_of_a_peer_are_acknowledged_at_intervals(ho
     assert connection.value() == 2 * answer
 
 
+def test_peers_are_asked_for_segments_that_fit_the_smallest_mtu():
+    """A tunnel may drop larger packets silently. The IPv6 and TCP headers take 60 bytes."""
+    server = MessengerHarness()
+
+    assert server.port.socket.options == [(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1280 - 60)]
+
+
+def test_a_connection_that_opens_late_gets_only_the_newest_copy():
+    server = MessengerHarness()
+    for number in range(1, 101):
+        newest = envelope_from_a(accept_message(2000, number))
+        server.messenger.send(newest)
+
+    connection = server.last_attempt.succeed()
+
+    assert read_frames(connection.drain()) == [encode_envelope(newest)]
+
+
 def test_datagrams_resume_when_the_tcp_acknowledgements_stop():
     """A proxy that has lost the peer still acknowledges data."""
     server = MessengerHarness()

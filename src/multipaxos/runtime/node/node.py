@@ -61,6 +61,7 @@ from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.address_book import PeerPosition
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
 from multipaxos.runtime.peers.messenger import PeerMessenger
+from multipaxos.runtime.peers.repeater import Repeater
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 from multipaxos.runtime.ports import DriverHost, Storage, StorageError
 from multipaxos.runtime.rollback_detection import RollbackDetector
@@ -156,6 +157,8 @@ class Node:
             now=clock.seconds,
         )
         self.messenger.blocked_tcp.on_change = self.log.report_tcp_status
+        self._repeater = Repeater(replica, clock, self.messenger.repeat)
+        self.messenger.on_packet = self._repeater.add
         self.last_heard = self.messenger.last_heard  # The time of each peer's last message.
         self.connectivity = ConnectivityMonitor(
             replica,
@@ -228,7 +231,7 @@ class Node:
         self._link_thread = replica.background = SlowLinkThread(
             self.driver, self.change_log, reactor, clock.seconds
         )
-        self.messenger.on_envelopes = self.driver.receive
+        self.messenger.on_envelopes = self._receive
         self._removal_notifier = RemovalNotifier(
             replica, self.messenger, self.connectivity, self.config, warn
         )
@@ -345,8 +348,13 @@ class Node:
         if getattr(self.driver.storage, "is_writing_checkpoint", False):
             self.driver.expect_slow_save()
 
+    def _receive(self, *envelopes: Envelope) -> None:
+        self.driver.receive(*envelopes)
+        self._repeater.forget_settled()  # A forwarded read is settled without a link.
+
     def link_learned(self, link: Link) -> None:
         """React to the newly decided *link*."""
+        self._repeater.forget_settled()
         if type(link) is Updates:
             for update in link.updates:
                 if update.command[0] == TRANSACTION:

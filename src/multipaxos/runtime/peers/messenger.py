@@ -65,6 +65,7 @@ from multipaxos.runtime.peers.removal_notices import (
     verify_notice,
 )
 from multipaxos.runtime.peers.resolver import SocketAddress, look_up_listen_address
+from multipaxos.runtime.peers.stale_messages import StaleAcceptFilter
 from multipaxos.runtime.peers.stream_port import StreamPort
 from multipaxos.runtime.peers.stream_sender import QueuedMessage, StreamSender
 from multipaxos.runtime.ports import NotStartedError
@@ -158,6 +159,8 @@ class PeerMessenger:
         self._now = now
         self.last_heard: dict[str, float] = {}
         """The time at which each peer's latest message arrived."""
+        self._position = position
+        self._stale_accepts = StaleAcceptFilter()
         self._encoder = Encoder()
         self._on_refused = on_refused
         self._send_probe = send_probe
@@ -201,6 +204,8 @@ class PeerMessenger:
             self, self.encryption, rng or SystemRandom(), tcp_only=tcp_only
         )
         self._uses_udp = not tcp_only
+        self.on_packet: Callable[[bytes, Envelope], None] = lambda *_: None
+        """Called with each message that is sent as a datagram of one packet."""
 
     def listen(self, reactor: Reactor, address: Address | None = None) -> None:
         """
@@ -258,14 +263,21 @@ class PeerMessenger:
         except MalformedDatagramError as error:
             self.report_drop(DropReason.UNSENDABLE, f"cannot be sent: {error}", receiver)
             return
+        overhead_bytes = self.encryption.overhead_bytes
+        is_packet = self._uses_udp and len(payload) + overhead_bytes <= UNFRAGMENTED_BYTES
+        if is_packet:
+            self.on_packet(payload, envelope)
         address = self.address_book.cached_addresses.get(receiver)
-        can_use_fast_path = not self.encryption.overhead_bytes and not self.blocked_tcp.peers
-        if address and can_use_fast_path and self._uses_udp and len(payload) <= UNFRAGMENTED_BYTES:
+        if is_packet and address and not overhead_bytes and not self.blocked_tcp.peers:
             self.udp.send(payload, receiver, address)
         elif is_large(payload):
             self._send_large(envelope, payload)
         else:
             self._route(payload, envelope)
+
+    def repeat(self, payload: bytes, envelope: Envelope) -> None:
+        """Send a message again that was passed to ``on_packet``."""
+        self._route(payload, envelope)
 
     def send_removal_notice(self, message: bytes, address: SocketAddress) -> None:
         """Send *message*, a signed notice (see :mod:`.removal_notices`), to *address*."""
@@ -327,7 +339,7 @@ class PeerMessenger:
             self.report_drop(DropReason.UNREACHABLE, reason, receiver)
         elif fits_datagram and receiver not in self.blocked_tcp.peers:
             would_fragment = size > UNFRAGMENTED_BYTES
-            if would_fragment and self._stream_sender.try_send(payload, receiver, addresses):
+            if would_fragment and self._stream_sender.try_send(payload, envelope, addresses):
                 return
             for datagram in self.encryption.encrypt(payload, receiver):
                 for address in addresses:
@@ -455,7 +467,7 @@ class PeerMessenger:
         *key* is the key with which it was encrypted, if any.
 
         Return a list of the envelopes to deliver to the Paxos code. The list holds this envelope,
-        unless its message is a notice that has been fully handled here.
+        unless its message is a notice that has been fully handled here, or a stale Accept.
         """
         sender = envelope.sender
         message_type = type(envelope.message)
@@ -482,8 +494,10 @@ class PeerMessenger:
         if message_type in _PEER_STATUS_TYPES or sender not in self.last_heard:
             envelope = self._strip_nonce(envelope)
             self._on_peer_status(envelope)
-        self.last_heard[sender] = self._now()
-        return [] if message_type in _NOTICE_TYPES else [envelope]
+        now = self.last_heard[sender] = self._now()
+        _, own_link = self._position()
+        is_stale = self._stale_accepts.is_stale(envelope, own_link=own_link, now=now)
+        return [] if is_stale or message_type in _NOTICE_TYPES else [envelope]
 
     def _strip_nonce(self, envelope: Envelope) -> Envelope:
         stripped = self._probes.strip_nonce(envelope)

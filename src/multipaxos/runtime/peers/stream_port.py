@@ -1,5 +1,7 @@
 """The TCP port for peers, which receives the messages that are not sent as datagrams."""
 
+import socket
+from contextlib import suppress
 from typing import Any, cast
 
 from twisted.internet.protocol import Factory, Protocol, connectionDone
@@ -29,8 +31,18 @@ SILENCE_SECONDS_MAX = 300.0
 ACK_INTERVAL_SECONDS = 0.5
 """The minimum interval between two ACK bytes, which show the sender that its messages arrive."""
 
+SEGMENT_BYTES_MAX = 1220
+"""
+The largest TCP segment that an MTU of 1280 carries, after the IPv6 and TCP headers.
+
+Many tunnels drop larger packets without telling the sender. Linux can probe for a size that passes,
+but begins later than a sender gives up its connection.
+"""
+
 READ_BYTES = 2 * 2**20
 """How much of a large message is read at a time. Twisted's default of 64 KiB is too slow."""
+
+_MAXSEG: int | None = getattr(socket, "TCP_MAXSEG", None)
 
 
 class StreamPort(Factory):
@@ -55,6 +67,10 @@ class StreamPort(Factory):
         host, port = local_address
         self._reactor = reactor
         self.listener = reactor.listenTCP(port, self, interface=host)
+        # Accepted connections inherit the limit, and announce it to the sender.
+        if _MAXSEG is not None:
+            with suppress(OSError):  # Not every system permits this on a listening socket.
+                self.listener.socket.setsockopt(socket.IPPROTO_TCP, _MAXSEG, SEGMENT_BYTES_MAX)
 
     def close(self) -> None:
         """Stop listening, and close all connections."""

@@ -20,6 +20,7 @@ from twisted.internet.protocol import ClientFactory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from typing_extensions import override
 
+from multipaxos.chain.messages import Envelope
 from multipaxos.loop.reactor import Reactor, TcpTransport, Timeout, is_drained, send
 from multipaxos.runtime.peers.encryption import PeerEncryption
 from multipaxos.runtime.peers.frames import (
@@ -30,6 +31,7 @@ from multipaxos.runtime.peers.frames import (
 )
 from multipaxos.runtime.peers.receiving import DropReason, MessageReceiver
 from multipaxos.runtime.peers.resolver import SocketAddress
+from multipaxos.runtime.peers.stale_messages import RepeatedCatchUpFilter
 
 WAITING_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
 """The most bytes of large messages queued per peer: enough for two of the maximum size."""
@@ -157,21 +159,27 @@ class StreamSender:
                 queues[address] = PeerQueue(self, receiver, address, is_large=is_large)
             queues[address].send(message)
 
-    def try_send(self, payload: bytes, receiver: str, addresses: Sequence[SocketAddress]) -> bool:
+    def try_send(
+        self, payload: bytes, envelope: Envelope, addresses: Sequence[SocketAddress]
+    ) -> bool:
         """
         Send *payload*, which fits in a datagram; return whether the connection is known to work.
 
         If not, the caller must also send the datagram, because TCP may be blocked.
         """
+        receiver = envelope.receiver
         queues = self._queues.get((receiver, False), {})
         queue = queues.get(addresses[0])
         connection = None
         if queue and len(addresses) == 1:
             connection = queue.connection
         if connection is None or not connection.is_recently_acked:
-            duplicate = QueuedMessage(payload=payload, supersedes=False, is_duplicate=True)
+            # Only the newest copy waits. The others would be stale by the time that TCP works.
+            duplicate = QueuedMessage(payload=payload, supersedes=True, is_duplicate=True)
             self.send(duplicate, receiver, *addresses)
             return False
+        if connection.already_carries(envelope):
+            return True
         if not connection.send_directly(payload):
             self.send(QueuedMessage(payload=payload, supersedes=False), receiver, *addresses)
         return True
@@ -375,6 +383,7 @@ class SendingConnection(Protocol):
         self._queue = queue
         self.in_flight: list[QueuedMessage] = []
         """The messages being sent. They stay here until the operating system has all of them."""
+        self._catch_ups = RepeatedCatchUpFilter()
         self._unwritten = memoryview(b"")
         """The part of the last message in *in_flight* that has not been written yet."""
         self._is_stalled = False
@@ -412,6 +421,10 @@ class SendingConnection(Protocol):
         """Record the peer's ACK byte. Anything else comes from a proxy in between."""
         if data.startswith(ACK_BYTE):
             self._acked_at = self._queue.reactor.seconds()
+
+    def already_carries(self, envelope: Envelope) -> bool:
+        """Return whether *envelope* is a catch-up that need not be sent again."""
+        return self._catch_ups.is_repeated(envelope, now=self._queue.reactor.seconds())
 
     @property
     def is_recently_acked(self) -> bool:
