@@ -126,8 +126,10 @@ def test_a_voter_must_soon_reach_the_link_at_which_the_others_were(
     assert deployment.run_ready().startswith(output)
 
 
-def test_a_voter_is_not_ready_if_no_other_voter_tells_its_link(deployment):
-    deployment.probe_results = {"a": deployment.probe_result()}
+@pytest.mark.parametrize("heard", ["abc", "a"])
+def test_a_voter_is_not_ready_if_no_other_voter_tells_its_link(deployment, heard):
+    """A server that has just lost its majority still reports that it serves."""
+    deployment.probe_results = {"a": deployment.probe_result(heard)}
 
     assert deployment.run_ready().startswith("1 Not ready: cannot tell whether a has caught up")
 

@@ -133,8 +133,8 @@ def _check_caught_up(
         if uid in voters and result.status.get("members")
     }
     # A catch-up can fill the network, so that the probes of the other voters time out.
-    unprobed = sorted(set(results[local_uid].reachable_voters) - set(links))
-    if unprobed and len(links) <= len(voters) / 2:
+    if len(links) <= len(voters) / 2:
+        unprobed = sorted(set(voters) - set(links))
         raise NotReadyError(
             f"cannot tell whether {local_uid} has caught up, without an answer from "
             f"{', '.join(unprobed)}"
