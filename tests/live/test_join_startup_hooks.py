@@ -22,6 +22,12 @@ with open("loads", "a") as file:
 class OwnWarning(Warning):
     pass
 """
+RECORDS_SERVERS = """
+import pathlib, sys
+if sys.flags.no_site:
+    pathlib.Path(__file__).with_name("loads").touch()
+raise ImportError
+"""
 PROGRAM = """
 import redis
 from multipaxos import join, redis_url
@@ -75,6 +81,27 @@ def test_only_the_application_loads_its_settings(machine, site_packages):
     use_server_and_proxy(machine, PYTHONWARNINGS="ignore::settings.OwnWarning")
 
     assert (machine.folder / "loads").read_text() == "x"
+
+
+def test_a_library_that_tries_an_optional_import_does_not_find_the_application(
+    machine, site_packages
+):
+    """The module copy tries to import org, and cryptography tries bcrypt."""
+    (site_packages / "bcrypt").unlink(missing_ok=True)
+    for name in "org", "bcrypt":
+        (machine.folder / f"{name}.py").write_text(RECORDS_SERVERS)
+
+    use_server_and_proxy(machine)
+
+    assert not (machine.folder / "loads").exists()
+
+
+def test_the_dependencies_may_lie_beside_the_application(machine, site_packages):
+    for library in site_packages.iterdir():
+        if library.suffix not in (".pth", ".dist-info"):
+            library.rename(machine.folder / library.name)
+
+    use_server_and_proxy(machine)
 
 
 def test_a_dependency_may_be_installed_through_an_import_hook(machine, site_packages):

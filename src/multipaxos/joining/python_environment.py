@@ -23,11 +23,22 @@ def python_path() -> str:
     """
     Return the program's ``sys.path``, as the server's PYTHONPATH.
 
-    The program's own folders come last, so that a module such as its ``resource.py`` does not hide
-    a module that only the server needs.
+    The folder of its script and its working directory are left out, because a library's optional
+    import could run a module from there. Its other folders come last, so that a module such as its
+    ``resource.py`` does not hide a module that only the server needs.
     """
     folders = [Path(entry).absolute() for entry in sys.path if entry] + [_package_parent()]
+    own_folders = _own_folders()
+    folders = [folder for folder in folders if folder not in own_folders or _has_libraries(folder)]
     return os.pathsep.join(map(str, sorted(folders, key=_has_libraries, reverse=True)))
+
+
+def _own_folders() -> set[Path]:
+    script = getattr(sys.modules.get("__main__"), "__file__", None)
+    folders = {Path(script).resolve().parent} if script else set()
+    with suppress(OSError):  # The working directory may have been deleted.
+        folders.add(Path.cwd())
+    return folders
 
 
 def _package_parent() -> Path:
@@ -38,7 +49,10 @@ def _has_libraries(folder: Path) -> bool:
     if folder == _package_parent() or folder.is_relative_to(Path(os.__file__).parent):
         return True
     with suppress(OSError):
-        return any(entry.suffix == ".dist-info" for entry in folder.iterdir())
+        # Libraries that were copied into a project may lack their metadata.
+        return any(
+            path.suffix == ".dist-info" or path.name == "twisted" for path in folder.iterdir()
+        )
     return False
 
 
