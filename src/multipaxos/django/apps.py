@@ -20,12 +20,12 @@ class MultipaxosConfig(AppConfig):
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        isolation.isolate_if_under_pytest()  # Django has not imported any app's models yet.
+        isolation.isolate_if_test_program()  # Django has not imported any app's models yet.
 
     def ready(self) -> None:
         self.had_joined = bool(supervisors)
         checks.register(check_settings)
-        if isolation.is_under_pytest():  # It runs no system checks.
+        if isolation.is_test_program():  # It runs no system checks.
             options.check_no_broker_url()
         with suppress(ImproperlyConfigured):  # The checks report an invalid value.
             reserve_databases(options.occupied_databases())

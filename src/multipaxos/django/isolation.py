@@ -1,8 +1,9 @@
 """
 Keeps tests from real data: each test process gets a private cluster, or the tests do not start.
 
-Under pytest, that happens as soon as the app loads, because a ``conftest.py`` may already write.
-Under ``manage.py test``, our command does it. Tests that start in any other way are refused.
+If the program is pytest or unittest, that happens as soon as the app loads, because a test module
+may write at import. Under ``manage.py test``, our command does it. If tests start in any other way,
+they fail when they use the cluster.
 """
 
 import os
@@ -14,8 +15,6 @@ from multipaxos.django import options
 from multipaxos.joining.api import supervisors
 from multipaxos.joining.isolated_cluster import IsolatedTestCluster, private_cluster
 from multipaxos.joining.settings import is_isolated
-
-_IS_UNITTEST_COMMAND = getattr(sys.modules.get("__main__"), "__package__", "") == "unittest"
 
 
 def isolate() -> IsolatedTestCluster:
@@ -30,25 +29,28 @@ def isolate() -> IsolatedTestCluster:
     return private_cluster()
 
 
-def is_under_pytest() -> bool:
-    """Return whether pytest runs in this process."""
+def is_test_program() -> bool:
+    """Return whether this process is a run of pytest, or of ``python -m unittest``."""
+    if getattr(sys.modules.get("__main__"), "__package__", "") == "unittest":
+        return True
     plugin = sys.modules.get("pytest_multipaxos")
     # Our plugin may be turned off. The variable alone proves nothing, because children inherit it.
     runs_pytest_django = "PYTEST_VERSION" in os.environ and "pytest_django.plugin" in sys.modules
     return runs_pytest_django or bool(plugin and plugin.running_configs)
 
 
-def isolate_if_under_pytest() -> None:
-    """Isolate a run of pytest. A process that a test has forked keeps that test's cluster."""
-    if is_under_pytest() and not private_cluster.cache_info().currsize:
+def isolate_if_test_program() -> None:
+    """Isolate a test program. A process that a test has forked keeps that test's cluster."""
+    if is_test_program() and not private_cluster.cache_info().currsize:
         isolate()
 
 
 def refuse_tests_on_real_data() -> None:
     """Raise ImproperlyConfigured if tests run without isolation."""
-    # Django has no public way to ask. This is only the last guard, for unknown test runners.
-    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    if (_IS_UNITTEST_COMMAND or hasattr(state, "saved_data")) and not is_isolated():
+    # Neither Django nor unittest has a public way to ask. This is only the last guard.
+    django_state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    unittest_results = getattr(sys.modules.get("unittest.signals"), "_results", None)
+    if (hasattr(django_state, "saved_data") or unittest_results) and not is_isolated():
         raise ImproperlyConfigured(
             "the tests would reach real data. Run them with pytest or manage.py test, and put "
             f'"{options.APP}" into INSTALLED_APPS before any app with its own command "test"'

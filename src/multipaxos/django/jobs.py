@@ -8,6 +8,7 @@ from inspect import iscoroutinefunction
 from threading import Thread
 from typing import Any, TypeVar
 
+from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.utils.module_loading import autodiscover_modules
@@ -39,9 +40,12 @@ def schedule(*, key: str, **options: Any) -> Callable[[Job], Job]:
     Declare a function ``job(due, token)`` in an app's ``schedules.py`` as a scheduled job.
 
     *key* names the schedule in the cluster. The *options*, such as *cron*, *zone* and
-    *every_seconds*, are those of :class:`~multipaxos.recipes.Schedule`. The function is returned
-    unchanged, so a test can call it. Raises ImproperlyConfigured.
+    *every_seconds*, are those of :class:`~multipaxos.recipes.Schedule`, except that *zone* defaults
+    to the setting ``TIME_ZONE``. The function is returned unchanged, so a test can call it. Raises
+    ImproperlyConfigured.
     """
+    if options.get("cron") is not None:
+        options.setdefault("zone", settings.TIME_ZONE)
 
     def declare(job: Job) -> Job:
         if iscoroutinefunction(job):

@@ -68,7 +68,7 @@ class LazyStore(Value):
             return joined
         with _join_locks.setdefault(os.getpid(), threading.RLock()):
             options.require_app()
-            isolation.isolate_if_under_pytest()
+            isolation.isolate_if_test_program()
             cluster = join_settings.isolated_port_and_directory
             if cluster not in self._stores:
                 self._stores[cluster] = self._open_store()

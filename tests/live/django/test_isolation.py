@@ -97,11 +97,34 @@ def test_pytest_django_is_isolated_even_without_our_plugin(project):
     assert not (project.machine.folder / ".multipaxos").exists()
 
 
-def test_plain_unittest_is_refused(project):
-    project.append("plain.py", "import django, hall.shared; django.setup(); len(hall.shared.seats)")
+PLAIN_TEST = """
+import os, subprocess, sys, unittest, django
+os.environ["DJANGO_SETTINGS_MODULE"] = "hall.settings"
+django.setup()
+from hall.shared import store
 
-    printed = project.run_failing(
-        "unittest plain", peers=project.peers, DJANGO_SETTINGS_MODULE="hall.settings"
-    )
+class Plain(unittest.TestCase):
+    def test_in_this_process(self):
+        store.set("key", "value")
+
+    def test_in_a_child(self):
+        subprocess.run([sys.executable, "-c", "import plain; plain.store.get('key')"], check=True)
+"""
+
+
+def test_plain_unittest_and_its_children_are_isolated(project):
+    project.append("plain.py", PLAIN_TEST)
+
+    printed = project.start("unittest plain", peers=project.peers).finish()
+
+    assert "Ran 2 tests" in printed
+    assert not (project.machine.folder / ".multipaxos").exists()
+
+
+def test_a_test_file_that_runs_itself_is_refused(project):
+    project.append("plain.py", PLAIN_TEST + "unittest.main()")
+
+    printed = project.run_failing("python plain.py Plain.test_in_this_process", peers=project.peers)
 
     assert "would reach real data" in printed
+    assert not (project.machine.folder / ".multipaxos").exists()

@@ -141,6 +141,18 @@ def test_a_project_without_the_admin_works_under_asgi(project):
     web.wait_for("report: 1 sold")
 
 
+def test_a_cron_expression_is_in_the_time_zone_of_the_project(project):
+    project.configure("TIME_ZONE = 'Asia/Tokyo'")
+
+    project.run_script("""
+from multipaxos.django import jobs, schedule
+schedule(key="local", cron="30 2 * * *")(print)
+schedule(key="utc", cron="30 2 * * *", zone="UTC")(print)
+due_ms = {key: job.recipe._due_times.first_after(0) for key, job in jobs._declarations.items()}
+assert due_ms == {"local": 17.5 * 3600_000, "utc": 2.5 * 3600_000}, due_ms
+""")
+
+
 def test_runschedules_closes_connections_and_finishes_its_job_at_sigterm(project):
     project.append("hall/schedules.py", SLOW_JOB)
     project.start("python manage.py migrate").finish()
