@@ -7,7 +7,7 @@ waiting calls. A request keeps its id through all attempts, so each call in it i
 once. Only calls with the same command name share a request, so that a quick command does not wait
 for a slow one.
 
-Each request, whether batched or not, may then have to wait for a slow cluster (:mod:`.throttle`).
+A batch, or a call that is never batched, may then wait for a slow cluster (:mod:`.throttle`).
 """
 
 import threading
@@ -166,7 +166,8 @@ class CallCoalescer(ABC, Generic[C]):
                 queue.waiting.append(call)
         if call is None:
             try:
-                return await self._send_alone(command, timeout_seconds, deadline)
+                # IN_FLIGHT_MAX bounds these requests, so a lone caller is spared the throttle.
+                return await self._pool.run(ClientSession.execute, command, deadline=deadline)
             finally:
                 self._end_request(queue)
         answer = await self._wait(queue, call)

@@ -159,8 +159,7 @@ class PeerMessenger:
         self._now = now
         self.last_heard: dict[str, float] = {}
         """The time at which each peer's latest message arrived."""
-        self._position = position
-        self._stale_accepts = StaleAcceptFilter()
+        self._stale_accepts = StaleAcceptFilter(own_link=lambda: position()[1])
         self._encoder = Encoder()
         self._on_refused = on_refused
         self._send_probe = send_probe
@@ -495,8 +494,7 @@ class PeerMessenger:
             envelope = self._strip_nonce(envelope)
             self._on_peer_status(envelope)
         now = self.last_heard[sender] = self._now()
-        _, own_link = self._position()
-        is_stale = self._stale_accepts.is_stale(envelope, own_link=own_link, now=now)
+        is_stale = self._stale_accepts.is_stale(envelope, now=now)
         return [] if is_stale or message_type in _NOTICE_TYPES else [envelope]
 
     def _strip_nonce(self, envelope: Envelope) -> Envelope:

@@ -66,11 +66,13 @@ class Repeater:
     def forget_settled(self) -> None:
         """Measure the requests that are no longer open. Call this as soon as that may be so."""
         requests = self._requests
-        settled = None
+        if not requests or self._is_open(requests[0]):
+            return
+        settled = requests.popleft()
         while requests and not self._is_open(requests[0]):
             settled = requests.popleft()
         # A lease is renewed without a save, so its delay says nothing about a write's.
-        if settled is not None and type(settled.envelope.message) is not RenewLease:
+        if type(settled.envelope.message) is not RenewLease:
             self._measure(self._clock.seconds() - settled.sent_at)
 
     def _measure(self, seconds: float) -> None:

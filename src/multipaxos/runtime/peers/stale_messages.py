@@ -6,6 +6,8 @@ messages for seconds, and the needless links then fill the network. Dropping a m
 safe.
 """
 
+from collections.abc import Callable
+
 from composable_paxos import Accept
 from multipaxos.chain.messages import Decided, Envelope
 
@@ -23,17 +25,18 @@ class StaleAcceptFilter:
     behind, so the protocol would answer each with a catch-up.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, own_link: Callable[[], int]) -> None:
+        self._own_link = own_link
         self._positions: dict[str, tuple[int, float]] = {}
         """Each peer's link, and when the peer last reported it."""
 
-    def is_stale(self, envelope: Envelope, *, own_link: int, now: float) -> bool:
+    def is_stale(self, envelope: Envelope, *, now: float) -> bool:
         """Note the sender's link; return whether this is an Accept that both servers are beyond."""
         link, reported_at = self._positions.get(envelope.sender, (0, now))
         if envelope.instance >= link or now > reported_at + POSITION_SECONDS_MAX:
             self._positions[envelope.sender] = envelope.instance, now
             return False
-        return type(envelope.message) is Accept and envelope.instance < own_link
+        return type(envelope.message) is Accept and envelope.instance < self._own_link()
 
 
 class RepeatedCatchUpFilter:
