@@ -72,6 +72,11 @@ def added_latency(round_trip_seconds: float) -> Iterator[None]:
         yield
 
 
+def limit_rate(megabits: float) -> None:
+    """Let all servers share *megabits* a second, behind a queue of 100 ms. Needs added_latency."""
+    _run(f"tc qdisc replace dev {DEVICE} root tbf rate {megabits}mbit burst 16k latency 100ms")
+
+
 def _run(command: str) -> None:
     completed = subprocess.run(command.split(), capture_output=True, text=True, check=False)  # noqa: S603
     if completed.returncode:
