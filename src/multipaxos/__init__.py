@@ -1,7 +1,7 @@
 """
 Multi-Paxos: a replicated value, kept by a chain of Paxos instances.
 
-:mod:`multipaxos.chain` explains the words *chain*, *link* and *master*, which all packages use.
+ARCHITECTURE.md explains the terms that all packages use, such as *chain*, *link* and *master*.
 
 The names below are loaded on first use, so importing this package costs next to nothing.
 

@@ -8,10 +8,10 @@ from multipaxos.chain.position import ChainPosition
 
 class CatchUpHooks(ChainPosition):
     """
-    Detects that this server or a peer lags, by comparing their Paxos instances (link numbers).
+    Detects that this server or a peer lags, by comparing their link numbers.
 
-    The hooks that transfer data do nothing here. Mixins override them, to send either the missed
-    links or a snapshot.
+    The hooks that transfer data do nothing here. Strategies override them, to send either the
+    missed links or a snapshot.
     """
 
     def take_hint(self, envelope: Envelope) -> None:

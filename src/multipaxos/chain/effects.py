@@ -166,7 +166,7 @@ class Outbox:
     - *is_save_large*: true if the save has a large snapshot that another server has sent.
     - *timers*: each timer's duration in seconds, from the start of the event; None cancels it.
     - *learned*: the links that were applied, even if they changed nothing.
-    - *charter*: the cluster configuration (members and replicated settings), if it has changed.
+    - *charter*: the new charter, if it has changed.
     - *warning*: a message for the operator. *halt*: the reason why the server must stop.
     """
 

@@ -1,13 +1,12 @@
 """
 A base class of the replica that runs Lua scripts at the proposer, and replicates their effects.
 
-A script waits in the queue and is forwarded like any other update (client request). When a server
-builds a link, it evaluates the script with the state and the time at which that link will be
-applied, and puts the effects first in the link. A value is only ever chosen for the link number
-that it was proposed for, and a pipelined value only after the predecessors that it specifies. So if
-this value is chosen, the script has seen exactly the state at its position in the chain, which
-preserves linearizability. If another value is chosen, the script is still queued, and the next
-proposer evaluates it.
+A script waits in the queue and is forwarded like any other update. When a server builds a link, it
+evaluates the script with the state and the time at which that link will be applied, and puts the
+effects first in the link. A value is only ever chosen for the link number that it was proposed for,
+and a pipelined value only after the predecessors that it specifies. So if this value is chosen, the
+script has seen exactly the state at its position in the chain, which preserves linearizability. If
+another value is chosen, the script is still queued, and the next proposer evaluates it.
 
 A script's *effects* are its writes and its reply. A link's *effect* is the outcome of applying it.
 

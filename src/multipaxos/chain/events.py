@@ -68,7 +68,7 @@ class Reason(StrEnum):
     NO_MEMBER = "no member"  # This incarnation of the server is not a member.
     NO_MEMORY = "no memory"  # This server has no durable state yet.
     UNSURE = "unsure"  # Only in traces of earlier releases: the disk may have been rolled back.
-    NO_STRATEGY = "no strategy"  # None of this server's protocol mixins handles the message.
+    NO_STRATEGY = "no strategy"  # None of this server's strategies handles the message.
     OTHER_CHAIN = "other chain"  # The message is about another chain (chain).
     OTHER_FOUNDING = "other founding"  # A snapshot comes with a different link 0 (chain).
     TOO_FAR = "too far"  # A snapshot skips more links than is plausible (links).

@@ -1,10 +1,4 @@
-"""
-A base class of the replica, with the hooks for bootstrapping, joining and leaving a cluster.
-
-Servers *found* (bootstrap) a chain by deciding its link 0, the ``Founding``. It sets the charter:
-the members, and the replicated settings (``Rules``). A server's ``birth`` is its incarnation id,
-which changes when it loses its disk. It is ``memoryless`` until it votes or learns of a chain.
-"""
+"""A base class of the replica, with the hooks for bootstrapping, joining and leaving a cluster."""
 
 from typing import Any
 

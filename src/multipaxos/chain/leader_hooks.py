@@ -16,7 +16,7 @@ K = TypeVar("K")
 
 
 class LeaderHooks(RequestQueue):
-    """The state and hooks that the leadership strategies (mixins of the replica) share."""
+    """The state and hooks that the leadership strategies share."""
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
@@ -29,7 +29,7 @@ class LeaderHooks(RequestQueue):
         """
         Return the server that proposes for all clients: the master, or else :meth:`whose_turn`.
 
-        None means that each server proposes for its own clients, as before link 0 (``founding``).
+        None means that each server proposes for its own clients, as before the founding.
         """
         return self.master or (None if self.founding is None else self.whose_turn())
 
@@ -69,7 +69,7 @@ class LeaderHooks(RequestQueue):
     # -- forwarding --------------------------------------------------------------------------------
 
     def receive_forward(self, envelope: Envelope, message: Forward) -> None:
-        """Queue the updates (client requests) that another server has forwarded."""
+        """Queue the updates that another server has forwarded."""
         for update in message.updates:
             self.take_update(update, origin=envelope.sender)
         self.propose_next()

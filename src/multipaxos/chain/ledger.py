@@ -1,9 +1,8 @@
 """
 Pure functions that apply a decided link to the replicated state.
 
-They run the link's updates (client requests) on the state machine, deduplicate them by client
-session, and maintain the charter: the cluster's members and its replicated settings (``Rules``).
-Our Redis proxies, which send requests for many clients, have a separate table of sessions.
+They run the link's updates on the state machine, deduplicate them by client session, and maintain
+the charter. Proxies, which send requests for many clients, have a separate table of sessions.
 """
 
 from collections.abc import Mapping, Sequence

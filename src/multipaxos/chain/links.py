@@ -130,7 +130,7 @@ class NewMaster:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Nothing:
-    """A no-op that closes an instance: the run of Paxos that decides one link."""
+    """A no-op that closes an instance."""
 
 
 Link: TypeAlias = Founding | Updates | NewMaster | Nothing

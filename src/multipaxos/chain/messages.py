@@ -1,9 +1,8 @@
 """
 The messages between servers beyond basic Paxos, and the envelope that carries every message.
 
-A message that only one strategy (a mixin of the replica) uses is declared in that strategy's file.
-Every message is a frozen dataclass, with the field types that
-:mod:`multipaxos.chain.message_fields` allows.
+A message that only one strategy uses is declared in that strategy's file. Every message is a frozen
+dataclass, with the field types that :mod:`multipaxos.chain.message_fields` allows.
 
 As in :mod:`composable_paxos.paxos`, requests are named by verbs, and replies by participles.
 """

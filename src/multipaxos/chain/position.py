@@ -1,14 +1,4 @@
-"""
-The lowest base class of the replica: its state, and the effects that it can request.
-
-The *chain* is the replicated log, and a *link* is one of its entries. An *instance* is the run of
-Paxos that decides one link, and has that link's number. The protocol does no I/O itself: while it
-handles an event, it collects messages, timers and answers in an *outbox*, which the *driver* then
-carries out.
-
-The members and the replicated settings (``Rules``) form the snapshot's ``charter``. Names such as
-PromiseKept refer to the protocol's invariants.
-"""
+"""The lowest base class of the replica: its state, and the effects that it can request."""
 
 from collections import deque
 from collections.abc import Sequence
@@ -58,7 +48,7 @@ LOWEST_ORDINARY_NUMBER = 2
 """
 The lowest proposal number for an ordinary round.
 
-The number below it is reserved for the master (the elected leader).
+The number below it is reserved for the master.
 """
 
 # These are looked up only once, because accessing a member of an enum is slow.

@@ -1,5 +1,5 @@
 """
-Replicated client sessions that deduplicate the requests which our Redis proxies forward and retry.
+Replicated client sessions that deduplicate the requests which proxies forward and retry.
 
 Unlike ordinary sessions, they keep complete results, and other clients cannot evict them. A
 session's next request releases its result, as in RIFL (Lee et al., SOSP 2015). A request whose

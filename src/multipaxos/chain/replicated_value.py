@@ -1,17 +1,13 @@
 """
 The passive server: a chain of Paxos instances, each of which decides the next link.
 
-This class answers messages and never takes the initiative; strategies add that. A strategy is a
-mixin over it: it overrides hooks, calls ``super()``, and knows no other mixin.
+This class answers messages and never takes the initiative; strategies add that. A strategy
+overrides hooks, calls ``super()``, and knows no other strategy.
 
 The methods are in the order in which a write passes through them. A first reading can skip the base
 classes: the state and the effects (``position``), client requests (``request_queue``), Lua scripts
 and WATCH (``evaluation``), links that take long to apply (``slow_links``), and the hooks for
 catching up, joining and leading.
-
-From them come ``founding`` (link 0), ``snapshot.charter`` (the members and replicated settings),
-and ``paxos.wish`` (the value that this server wants to propose). Names such as SavedBeforeSent
-refer to the protocol's invariants.
 """
 
 from typing import Any, ClassVar, assert_never

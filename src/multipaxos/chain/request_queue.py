@@ -1,4 +1,4 @@
-"""A base class of the replica that queues updates (client requests) until a link applies them."""
+"""A base class of the replica that queues updates until a link applies them."""
 
 from abc import abstractmethod
 from collections.abc import Iterable, Sequence
@@ -161,8 +161,7 @@ class RequestQueue(ChainPosition):
         served_clients = {
             request.client for request, outcome in effect.outcomes if outcome is not FORGOTTEN
         }
-        # apply_link() also reads *since*, to find the updates that predate a change of the charter
-        # (the members, and the replicated settings or "rules").
+        # apply_link() also reads *since*, to find the updates that predate a change of the charter.
         rules_changed_at = (after.charter and after.charter.since) or -1
         too_old = [update for update in self.queue.values() if update.since < forgotten_before]
         for update in too_old:

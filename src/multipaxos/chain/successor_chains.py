@@ -1,8 +1,6 @@
 """
 The id and the first link number of a successor: a chain that replaces another.
 
-A successor begins with a forced recovery after quorum loss, or with a restore from a backup.
-
 Clients use link numbers as fencing tokens and as the positions of watches, so a successor must
 begin above every link of every earlier chain. The server that creates it cannot know these links:
 they were lost with the servers, or came after the backup, perhaps in unknown chains. Only time
@@ -13,8 +11,8 @@ A chain and its successors share an id prefix, their *origin*. Link numbers thus
 one origin, and a server or client that knows of two abandons the earlier chain.
 
 A *copy* is an independent clone of a cluster. It begins with a backup too, but replaces no chain.
-It gets a new origin, which its link 0 (``Founding``) gives in place of a predecessor. No chain has
-that id, so a copy never supersedes another chain (the simulator's invariant HarmlessCopy).
+It gets a new origin, which its link 0 gives in place of a predecessor. No chain has that id, so a
+copy never supersedes another chain (the simulator's invariant HarmlessCopy).
 """
 
 from __future__ import annotations

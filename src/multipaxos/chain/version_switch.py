@@ -23,10 +23,10 @@ def check_version_switch(
     updates: Sequence[Update], before: Snapshot, newest_machine: StateMachine
 ) -> Sequence[Update]:
     """
-    Return the *updates* (client requests) to propose next, on the state *before*.
+    Return the *updates* to propose next, on the state *before*.
 
-    At least one update changes the charter: the cluster configuration, which includes the state
-    machine's version. That update gets its own link, so that it converts exactly the tested state.
+    At least one update changes the charter, which includes the state machine's version. That update
+    gets its own link, so that it converts exactly the tested state.
     """
     change_index = next(
         index for index, update in enumerate(updates) if not has_no_reconfiguration([update])

@@ -96,7 +96,7 @@ def abort_watch_conflicts(
     updates: Iterable[Update], is_unwritten: IsUnwritten, machine: StateMachine
 ) -> list[Update]:
     """
-    Return the *updates* (client writes) of a link, with each conflicting transaction aborted.
+    Return the *updates* of a link, with each conflicting transaction aborted.
 
     A transaction is left out if an earlier update of the link names one of its watched keys, since
     only the next link will know whether that was a write. The oldest update is never left out.

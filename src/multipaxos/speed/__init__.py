@@ -1,1 +1,5 @@
-"""Optional mixins of the replica class that only add speed. Textbook multi-Paxos omits them."""
+"""
+Strategies that only add speed. Textbook multi-Paxos omits them.
+
+A *plain* peer runs textbook Paxos, without these strategies.
+"""

@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) that batches queued updates (client requests) into links."""
+"""A strategy that batches queued updates into links."""
 
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,9 +1,7 @@
 """
-A strategy (a mixin of the replica) that makes the proposer the distinguished learner.
+A strategy that makes the proposer the distinguished learner.
 
-A *plain* peer runs textbook Paxos without this optimization, and still gets full acceptances.
-Names such as OneValuePerNumber refer to the protocol's invariants. MASTERS_NUMBER is the proposal
-number reserved for the master. An ``Update`` is a client's request.
+A plain peer still gets full acceptances.
 """
 
 from collections.abc import Collection, Iterable
@@ -196,7 +194,7 @@ class DistinguishedLearner(SpeedHooks):
         self._notify_of_decision(unnotified)
 
     def _chain_of(self, link: Link) -> str:
-        # A server that lost its disk may propose link 0 (a Founding) of two chains with one number.
+        # A server that lost its disk may propose the foundings of two chains with one number.
         return link.chain_id if isinstance(link, Founding) else self.chain_id
 
     def _servers_waiting_for(self, link: Link) -> Collection[PeerID]:

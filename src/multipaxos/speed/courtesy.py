@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) that stays compatible with plain (textbook Paxos) peers."""
+"""A strategy that stays compatible with plain peers."""
 
 from typing import Any
 

@@ -1,13 +1,11 @@
 """
 Express: a straight-line fast path for what a busy cluster does nearly all the time.
 
-Updates (client requests) reach the master, it proposes them, the followers vote, and all learn the
-link. Through the hooks of all strategies (the replica's mixins), each of these steps takes over a
-hundred calls, most of which do nothing. A step here makes only the calls that have an effect.
+Updates reach the master, it proposes them, the followers vote, and all learn the link. Through the
+hooks of all strategies, each of these steps takes over a hundred calls, most of which do nothing. A
+step here makes only the calls that have an effect.
 
-Start at :meth:`Express._may_take_fast_path`, which explains when that is enough. Names such as
-SavedBeforeSent refer to the protocol's invariants. ``paxos.wish`` is the value that this server
-proposes, and a *bid* is a proposal to become or remain the master.
+Start at :meth:`Express._may_take_fast_path`, which explains when that is enough.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

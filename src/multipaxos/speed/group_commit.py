@@ -1,8 +1,7 @@
 """
-A strategy (a mixin of the replica) that writes to disk only for votes, and lets little wait for it.
+A strategy that writes to disk only for votes, and lets little wait for it.
 
-A link is a log entry, and an instance is the run of Paxos that decides it. A vote is a promise or
-an acceptance. The strategy is safe for these reasons:
+A vote is a promise or an acceptance. The strategy is safe for these reasons:
 
 - What a server knows of decided links is true whether it is saved or not: a quorum has saved the
   acceptances that decided them. A server that goes back to its last vote has forgotten nothing that
@@ -137,9 +136,9 @@ def _have_same_votes(saved: DurableState, state: DurableState) -> bool:
         state.acceptor == _acceptor_at(saved, state.instance, state.snapshot)
         and not new_votes(saved.early_votes, state.early_votes)
         and state.votes_from == saved.votes_from
-        and state.founding == saved.founding  # Link 0.
-        and state.founders == saved.founders  # The initial members.
-        and state.birth == saved.birth  # The incarnation id.
+        and state.founding == saved.founding
+        and state.founders == saved.founders
+        and state.birth == saved.birth
     )
 
 

@@ -1,10 +1,10 @@
 """
-A strategy (a mixin of the replica) that renews the master's lease by heartbeats instead of links.
+A strategy that renews the master's lease by heartbeats instead of links.
 
-Without it, each renewal is a *bid*: a proposal of a NewMaster link. With it, an idle cluster
-decides nothing. The master sends its peers a renewal request. A peer that has promised nothing from
-the master's current link on restarts its lease timer, and replies with a grant. With a quorum of
-grants, the new lease counts from the time of the request.
+Without it, each renewal is a bid. With it, an idle cluster decides nothing. The master sends its
+peers a renewal request. A peer that has promised nothing from the master's current link on restarts
+its lease timer, and replies with a grant. With a quorum of grants, the new lease counts from the
+time of the request.
 
 A competing proposer needs a promise from that quorum, and gets none in time: the master refuses
 while it trusts the lease, and the peers while their timers run. They save nothing, because a
@@ -50,7 +50,7 @@ class RenewLease:
     Master to its peers: renew the lease of my *bid*.
 
     *count* numbers the master's requests from 1. *members_since* is the link of the last change to
-    the charter (the members and replicated settings).
+    the charter.
     """
 
     bid: str

@@ -1,5 +1,5 @@
 """
-The base class of the strategies (mixins of the replica) that optimize textbook multi-Paxos.
+The base class of the strategies that optimize textbook multi-Paxos.
 
 It has their shared state and hooks. With pipelining, a master may propose a link *early*, before
 the previous link is decided.
@@ -66,7 +66,7 @@ class SpeedHooks(BaseReplicatedValue):
         """Handle the decision of the link with *tag*. Does nothing by default."""
 
     def _members_since(self) -> int:
-        """Return the link of the last change to the charter (members and replicated settings)."""
+        """Return the link of the last change to the charter."""
         return 0 if self.snapshot.charter is None else self.snapshot.charter.since
 
     # -- saving ------------------------------------------------------------------------------------
@@ -141,7 +141,7 @@ class SpeedHooks(BaseReplicatedValue):
     # -- reads that need not wait ------------------------------------------------------------------
 
     def keys_changed_by(self, updates: Sequence[Update]) -> ChangedKeys:
-        """Return the keys that *updates* (client requests) may change; None for anything."""
+        """Return the keys that *updates* may change; None for anything."""
         if not (self.machine.is_keyed and has_no_reconfiguration(updates)):
             return None
         keys = self.machine.keys_of_all([update.command for update in updates])

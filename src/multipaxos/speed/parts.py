@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) that transfers a large snapshot in chunks ("parts")."""
+"""A strategy that transfers a large snapshot in chunks ("parts")."""
 
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar

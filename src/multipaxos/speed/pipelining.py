@@ -1,5 +1,5 @@
 """
-A strategy (a mixin of the replica) that keeps several links in flight (Paxos Made Simple, 3).
+A strategy that keeps several links in flight (Paxos Made Simple, 3).
 
 A link's voters and master follow from the links below it, which a server may not know yet. So its
 vote on a later link is cast *early, on a condition*, and takes effect only when it reaches that
@@ -86,7 +86,7 @@ class AcceptEarly:
     """
     Master to acceptors: accept *value* for a later *link*, if the link before has the tag *after*.
 
-    *members_since* is the link of the last change to the charter (members and replicated settings).
+    *members_since* is the link of the last change to the charter.
     """
 
     link: Natural
@@ -163,7 +163,7 @@ class Pipelining(SpeedHooks):
         self._sent_at_by_tag: dict[str, float] = {}
         self._consecutive_slow_links = 0
         self._is_pausing = False
-        """True while updates (client requests) wait for the pacing timer or an empty window."""
+        """True while updates wait for the pacing timer or an empty window."""
         self._keys_by_link: dict[int, ChangedKeys] = {}
         """The keys that each link in flight may change."""
 

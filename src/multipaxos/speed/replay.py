@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) that catches a peer up with recent links, not a snapshot."""
+"""A strategy that catches a peer up with recent links, not a snapshot."""
 
 from collections import deque
 from collections.abc import Iterator
@@ -32,7 +32,7 @@ MESSAGE_CHARACTERS_MAX = 56_000
 LARGE_LINKS_PER_MESSAGE = 4
 """How many large links share a message. With only one, a server would never gain on a master."""
 OVERHEAD_CHARACTERS = 160
-"""The estimated size of an update (client request) without its command, or of any other link."""
+"""The estimated size of an update without its command, or of any other link."""
 
 
 class Replaying(SpeedHooks):

@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) that detects diverging states by comparing checksums."""
+"""A strategy that detects diverging states by comparing checksums."""
 
 from collections import deque
 from typing import Any, ClassVar

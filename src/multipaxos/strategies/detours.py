@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) that relays requests to an unreachable leader via peers."""
+"""A strategy that relays requests to an unreachable leader via peers."""
 
 from typing import Any
 

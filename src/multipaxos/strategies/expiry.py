@@ -1,8 +1,7 @@
 """
-A strategy (a mixin of the replica) that expires keys at the same link on all servers.
+A strategy that expires keys at the same link on all servers.
 
-Each link of updates (client requests) records the elapsed time. The sum is a replicated clock, the
-chain's time.
+Each link of updates records the elapsed time. The sum is a replicated clock, the chain's time.
 """
 
 from collections import Counter
@@ -112,8 +111,8 @@ class Expiring(BaseReplicatedValue):
         if not isinstance(link, Updates):
             return link
         elapsed = self.record_proposal_time(after=self.links_in_flight())
-        # A chain without a charter (replicated cluster configuration) may have servers of the
-        # first release, which do not understand elapsed times.
+        # A chain without a charter may have servers of the first release, which do not understand
+        # elapsed times.
         knows_time = self.machine.keeps_time and self.snapshot.charter is not None
         # The tag is the id by which pipelined votes refer to the link.
         return Updates(updates=link.updates, passed=elapsed, tag=link.tag) if knows_time else link

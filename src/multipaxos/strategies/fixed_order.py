@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) that picks the leader without elections or leases."""
+"""A strategy that picks the leader without elections or leases."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) that bootstraps a chain with Flexible Paxos quorums."""
+"""A strategy that bootstraps a chain with Flexible Paxos quorums."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) that transfers leadership without waiting out the lease."""
+"""A strategy that transfers leadership without waiting out the lease."""
 
 from typing import Any
 

@@ -1,8 +1,4 @@
-"""
-The follower's side of the master's lease, as a strategy (a mixin of the replica).
-
-A server obtains or renews the lease with a *bid*: a proposal of a NewMaster link for itself.
-"""
+"""The follower's side of the master's lease, as a strategy."""
 
 from typing import Any
 
@@ -86,7 +82,6 @@ class LeaseRespect(BaseReplicatedValue):
 
     @override
     def charter_changed(self) -> None:
-        # The charter is the replicated record of the members and their shared settings.
         super().charter_changed()
         if self.respects_lease and self.master is None:
             # The membership change removed the master, which gave up its lease before proposing it.

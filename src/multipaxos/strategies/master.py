@@ -1,9 +1,7 @@
 """
-A strategy (a mixin of the replica) that elects a master, which decides links in one round trip.
+A strategy that elects a master, which decides links in one round trip.
 
-A server obtains or renews the master's lease with a *bid*: it proposes a log entry (link) of type
-NewMaster that names itself. Other links hold *updates*, the clients' requests. A *foreign* lease is
-another server's. Names such as OneReader refer to the protocol's invariants.
+A *foreign* lease is another server's.
 """
 
 from typing import Any
@@ -100,7 +98,7 @@ class MasterLease(BaseReplicatedValue):
 
     @override
     def charter_changed(self) -> None:
-        """Step down or start an election if the new charter (the membership) requires it."""
+        """Step down or start an election if the new charter requires it."""
         super().charter_changed()
         if not self.is_member:
             self.should_bid = False

@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) with which the master serves reads under its lease."""
+"""A strategy with which the master serves reads under its lease."""
 
 from typing import Any
 
@@ -100,7 +100,6 @@ class LocalReads(BaseReplicatedValue):
 
     def _redo_reads_of_old_lease(self) -> None:
         """Redo this event's reads under the previous lease, whose timer may soon be reused."""
-        # The outbox holds the replies that are sent once the current event has been handled.
         if self.outbox.reads and self.outbox.reads[0].lease is not self.lease:
             for read in self.outbox.reads:
                 key = read.update.request_id, read.origin

@@ -1,9 +1,8 @@
 """
-A strategy (a mixin of the replica) for disaster recovery, like etcd's ``--force-new-cluster``.
+A strategy for disaster recovery, like etcd's ``--force-new-cluster``.
 
-After the permanent loss of a majority, one server starts a successor chain. It writes a new link 0
-(``Founding``) and a new charter (the members and the replicated settings, or ``rules``), and takes
-a new incarnation id (``birth``).
+After the permanent loss of a majority, one server starts a successor chain. It writes a new
+founding and a new charter, and takes a new birth.
 """
 
 from dataclasses import replace
@@ -44,9 +43,9 @@ class Recovering(BaseReplicatedValue):
         """
         Begin another chain with this server's state, and with itself as the only member.
 
-        Links decided without this server are lost. The updates (client requests) that it accepted
-        last stay, because they may have been chosen. The new chain id keeps the old chain's servers
-        out, and the new chain begins far above the lost links.
+        Links decided without this server are lost. The updates that it accepted last stay, because
+        they may have been chosen. The new chain id keeps the old chain's servers out, and the new
+        chain begins far above the lost links.
         """
         super().go_on_alone()
         assert self.founding is not None, "recovery needs a chain"

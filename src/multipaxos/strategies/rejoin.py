@@ -1,11 +1,4 @@
-"""
-A strategy (a mixin of the replica) that bootstraps a cluster, or joins an existing cluster.
-
-Servers *found* (bootstrap) a chain by deciding its link 0, the ``Founding``. That link sets the
-charter: the members, and the replicated settings (``Rules``). ``whereabouts`` holds the position
-that each peer has reported, and ``instance`` is a server's current link number. Names such as
-VotesNotForgotten refer to the protocol's invariants.
-"""
+"""A strategy that bootstraps a cluster, or joins an existing cluster."""
 
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,5 +1,5 @@
 """
-A strategy (a mixin of the replica) that runs Paxos rounds until the current link is decided.
+A strategy that runs Paxos rounds until the current link is decided.
 
 Rounds begin once this server has a value to propose, ``paxos.wish``.
 """

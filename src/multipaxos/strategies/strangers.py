@@ -1,8 +1,8 @@
 """
-A strategy (a mixin of the replica) that discovers members unknown to this server ("strangers").
+A strategy that discovers members unknown to this server ("strangers").
 
-They are in neither its configuration file nor its charter (the replicated membership). Knowing
-them keeps the server from *founding* (bootstrapping) a second chain by mistake.
+They are in neither its configuration file nor its charter. Knowing them keeps the server from
+bootstrapping a second chain by mistake.
 """
 
 from typing import Any
@@ -122,7 +122,7 @@ class MeetingStrangers(BaseReplicatedValue):
             if envelope.instance > self.instance and isinstance(message, WhereAreYou | IAmAt):
                 self.ask_for_help(unknown_peer)
         elif isinstance(message, IAmAt) and message.asked_in == self.birth:
-            # It is a reply to this incarnation (``birth``), so it is not stale.
+            # It is a reply to this incarnation, so it is not stale.
             if self._founded_by_mistake(envelope, message):
                 self._abandon_duplicate_chain(envelope)
         elif self.founding is None or not self._has_answered(envelope):

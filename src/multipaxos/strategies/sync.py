@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) with which a server that missed links catches up."""
+"""A strategy with which a server that missed links catches up."""
 
 from typing import Any
 
@@ -60,7 +60,7 @@ class Synchronization(BaseReplicatedValue):
     @override
     def charter_changed(self) -> None:
         super().charter_changed()
-        # The charter (members and settings) is new, so a server that was alone may have peers now.
+        # The charter is new, so a server that was alone may have peers now.
         self._schedule_next_sync()
 
     def _send_sync_to(self, uid: PeerID) -> None:

@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) that sends an Accept to no more servers than necessary."""
+"""A strategy that sends an Accept to no more servers than necessary."""
 
 from typing_extensions import override
 

@@ -1,4 +1,4 @@
-"""A strategy (a mixin of the replica) that enables new features after a rolling upgrade."""
+"""A strategy that enables new features after a rolling upgrade."""
 
 from typing import Any
 
@@ -64,8 +64,8 @@ class Upgrading(BaseReplicatedValue):
     @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         super().receive_i_am_at(envelope, message)
-        # IAmAt is a peer's reply to the poll. It must be meant for this server's incarnation
-        # (``birth``), and must not name a different link 0 (``founding``).
+        # IAmAt is a peer's reply to the poll. It must be meant for this server's incarnation, and
+        # must not name a different founding.
         if message.asked_in == self.birth and message.founding in (None, self.founding):
             self._peer_releases[envelope.sender] = message.release
             self._propose_upgrade_step()
