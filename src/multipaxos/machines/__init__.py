@@ -1,8 +1,10 @@
 """
 The replicated state machines.
 
-A *state machine*, or *machine* for short, is the code that applies commands to the replicated data.
-The built-in machines have numbered versions, and a cluster may be running an older one.
+*Machine* is short for state machine. The built-in machines have numbered versions, and a cluster
+may be running an older one. Commands run in a *keyspace*, which is a private working copy of the
+state. A collection, such as a list or a hash, is stored as a B+ tree, whose nodes are called
+*pages*.
 
 The names below are loaded on first use, because a client needs only a few modules of this package.
 """

@@ -2,8 +2,7 @@
 The base class of the built-in state machines, which run Redis commands.
 
 There are two built-in machines. The *dictionary* stores values by key. The *register* does the
-same, and also has one value that clients can access without naming a key. Commands run in a
-*keyspace*, which is a working copy of the state.
+same, and also has one value that clients can access without naming a key.
 
 Before a server puts a client's command into the replicated log, it may append two arguments that no
 client can send: the server's limit on the size of values, and then the prefix that identifies the
@@ -418,7 +417,7 @@ class KeyedMachine(StateMachine):
 
     def run_command(self, keyspace: Keyspace, command: Command) -> Result:
         """
-        Run *command* in *keyspace*, a working copy of the state, and return the command's result.
+        Run *command* in *keyspace* and return the command's result.
 
         Every command passes through here, whether it comes alone, in a pipeline or from a script.
         """
@@ -444,7 +443,7 @@ class KeyedMachine(StateMachine):
             return Failure(str(error))
 
     def run_commands(self, keyspace: Keyspace, commands: Iterable[Command]) -> list[Result]:
-        """Run *commands* in *keyspace*, a working copy of the state, and return their results."""
+        """Run *commands* in *keyspace* and return their results."""
         commands = tuple(commands)
         last_arguments = map(_last_argument, commands)
         has_databases = any(map(str.startswith, last_arguments, repeat(DATABASE_MARKER)))

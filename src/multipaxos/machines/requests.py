@@ -3,9 +3,6 @@ The properties of a request that the replication protocol needs to know.
 
 The protocol's code knows neither Redis' commands nor how a request is laid out. Whatever it needs
 beyond the interface of a state machine is a function here.
-
-The *proposer* is the server that puts a request into a log entry (link). A client's *session*
-remembers its last write's result, so that a retry gets the same answer and is not applied twice.
 """
 
 from collections.abc import Sequence
@@ -168,8 +165,8 @@ def result_to_remember(
         return result
     # Older releases kept only the marker RESULT_TOO_LARGE. All servers must keep the same thing, so
     # keep individual results only if the cluster is known to be new enough:
-    # - For a pipeline, the cluster must have a charter (its replicated list of members and
-    #   settings), because both features came in the same release.
+    # - For a pipeline, the cluster must have a charter, because both features came in the same
+    #   release.
     # - For a transaction, the cluster must have a memory quota.
     is_supported_pipeline = command[0] == PIPELINE and charter is not None
     is_supported_transaction = command[0] == TRANSACTION and quota_mib > 0

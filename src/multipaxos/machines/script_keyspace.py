@@ -2,8 +2,7 @@
 The keyspace in which a Lua script runs. It records what the script reads and writes.
 
 The recorded writes are replicated in place of the script. The recorded reads show whether the
-script would still do the same on a later state. A cost is an estimated running time, in
-nanoseconds.
+script would still do the same on a later state.
 """
 
 from collections.abc import Callable, Iterable, Iterator

@@ -52,7 +52,7 @@ class SinceVersion:
     """The file of user accounts is replicated through the chain."""
 
     FLUSH_PRESERVES_VALKEYS: Final = 10
-    """A flush keeps the keys in which our sidecar stores an external Valkey server's data."""
+    """A flush keeps the keys in which a keeper stores an external Valkey server's data."""
 
     STEPWISE_CHANGES: Final = 11
     """

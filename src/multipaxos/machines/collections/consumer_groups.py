@@ -11,7 +11,7 @@ table, a quoted letter is a literal, a comma stands for a tab, and a slash for a
 
 An unknown number is left empty. Times are in milliseconds. They come from a clock that all servers
 share through the replicated log, so no server's own clock can make an entry seem idle for longer
-than it is. A command's cost is its estimated processor time, in nanoseconds.
+than it is.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -11,7 +11,7 @@ Each collection is stored in a B+ tree (``tree.py``) of *records*. A record is o
                 "s" score member                sorted, after all records with a checksum
 
 The checksums serve as the cursors of HSCAN, SSCAN and ZSCAN. Scores are encoded as strings that
-sort in numerical order. A cost is an estimate of processor time, in nanoseconds.
+sort in numerical order.
 
 A missing key is an empty collection, and a collection that becomes empty is deleted. A binary
 element may be passed escaped or in base64, and is returned in base64: see

@@ -2,7 +2,7 @@
 The commands that concern all keys of a database, such as KEYS, SCAN and FLUSHDB.
 
 Commands that visit the keys are generators that yield after each batch of keys, so that the server
-can serve other clients in between. ``Steps[T]`` is the type of such a generator that returns a T.
+can serve other clients in between.
 """
 
 from collections.abc import Iterable, Iterator

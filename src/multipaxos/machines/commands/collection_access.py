@@ -1,7 +1,7 @@
 """
 Shared code for Redis commands that select from a collection: by index, at random, or by scan.
 
-Commands report their estimated time (cost) and memory to the keyspace, which limits both.
+Commands report their cost and memory to the keyspace, which limits both.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -43,8 +43,6 @@ TOO_MUCH_TO_WATCH = (
 STAMP_CHARACTERS_MAX = 32
 
 COMMANDS = DeclarationTable()
-# These decorators declare a command by its syntax. ``is_cheap`` says that it neither copies a value
-# nor visits all keys, so that the server need not estimate its running time (its cost) first.
 reads = COMMANDS.reads
 writes = COMMANDS.writes
 

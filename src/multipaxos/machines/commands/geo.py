@@ -1,9 +1,4 @@
-"""
-Redis's commands on geo indexes: sorted sets whose scores are positions on the Earth.
-
-``@reads`` and ``@writes`` declare a command by its syntax. A command *is_cheap* if its running time
-does not grow with the stored data. A reply's *shape* gives the RESP types of its parts.
-"""
+"""Redis's commands on geo indexes: sorted sets whose scores are positions on the Earth."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial

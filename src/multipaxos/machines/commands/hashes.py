@@ -1,9 +1,4 @@
-"""
-The replicated state machine's implementation of Redis's commands on hashes.
-
-``DRAW draw`` in a command's syntax is a random seed. The receiving server appends it, so that all
-servers pick the same fields.
-"""
+"""The replicated state machine's implementation of Redis's commands on hashes."""
 
 from collections.abc import Sequence
 from decimal import Decimal
@@ -28,8 +23,6 @@ from multipaxos.machines.state_machine import CommandFailedError, Result
 from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, REPLY_TOO_LONG
 
 COMMANDS = DeclarationTable()
-# These decorators declare commands. *is_cheap* spares a command the dry run that estimates its cost
-# (its running time). *run_batch* runs several commands on one key together.
 reads = COMMANDS.reads
 writes = COMMANDS.writes
 

@@ -266,7 +266,7 @@ def _hand_off(keyspace: Keyspace, key: str, queue_key: str, entry_key: str) -> b
 def _read_queue(keyspace: Keyspace, queue_key: str) -> str:
     """Return the value of the key *queue_key*, without the expired waiters at its front."""
     waiters = _read_string(keyspace, queue_key)
-    keyspace.add_cost(cost_to_copy(waiters))  # A cost is a deterministic estimate of CPU time.
+    keyspace.add_cost(cost_to_copy(waiters))
     return _drop_expired_waiters(keyspace, queue_key, waiters, only_leading=True)
 
 

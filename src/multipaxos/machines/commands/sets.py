@@ -1,12 +1,4 @@
-"""
-The replicated state machine's implementation of Redis's commands on sets.
-
-``DRAW draw`` in a command's syntax is a random seed. The receiving server appends it, so that all
-servers pick the same members.
-
-A command *is_cheap* if its running time does not grow with the state. *run_batch* runs consecutive
-calls on one key as a single change. A reply's *shape* is its RESP3 type.
-"""
+"""The replicated state machine's implementation of Redis's commands on sets."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial

@@ -1,8 +1,7 @@
 """
 The replicated state machine's implementation of Redis's commands on sorted sets.
 
-The commands on ranges are in ``sorted_set_ranges.py``. ``DRAW draw`` in a command's syntax is a
-random seed. The receiving server appends it, so that all servers pick the same members.
+The commands on ranges are in ``sorted_set_ranges.py``.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,8 +1,4 @@
-"""
-The replicated state machine's commands that change the consumer groups of Redis streams.
-
-``NOW now`` in a command's syntax is the Unix time in milliseconds, which the receiving server adds.
-"""
+"""The replicated state machine's commands that change the consumer groups of Redis streams."""
 
 from collections.abc import Iterable
 from functools import partial

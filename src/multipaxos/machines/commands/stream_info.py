@@ -1,8 +1,4 @@
-"""
-The replicated state machine's commands that report on Redis streams: XPENDING and XINFO.
-
-``NOW now`` in a command's syntax is the Unix time in milliseconds, which the receiving server adds.
-"""
+"""The replicated state machine's commands that report on Redis streams: XPENDING and XINFO."""
 
 from collections.abc import Mapping
 from functools import partial

@@ -1,10 +1,4 @@
-"""
-The replicated state machine's commands on the entries of Redis streams.
-
-``@reads`` and ``@writes`` declare a command by its syntax. ``NOW now`` in it is the Unix time in
-milliseconds, which the receiving server adds. A command *is_cheap* if its running time does not
-grow with the stored data. *reply_shape* gives the RESP types of the reply.
-"""
+"""The replicated state machine's commands on the entries of Redis streams."""
 
 from functools import partial
 from sys import maxsize

@@ -1,8 +1,7 @@
 """
 The replicated state machine's implementation of Redis's commands on strings and keys.
 
-`Redis's documentation <https://redis.io/commands>`_ has the details. ``bytes_max`` in a command's
-syntax is the limit on the size of values, which the receiving server appends.
+`Redis's documentation <https://redis.io/commands>`_ has the details.
 """
 
 from decimal import Decimal
@@ -29,8 +28,6 @@ STRING_BYTES_MAX = 512 * 1024 * 1024
 EXPIRY_OPTIONS = "EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds"
 
 COMMANDS = DeclarationTable()
-# These decorators declare commands. *is_cheap* spares a command the dry run that estimates its cost
-# (its running time, in about nanoseconds).
 reads = COMMANDS.reads
 writes = COMMANDS.writes
 

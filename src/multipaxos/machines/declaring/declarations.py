@@ -5,9 +5,9 @@ Everything else is derived from the declaration: the command's parser, its cost,
 manual, which keys must be saved and reported to watching clients, and what a script that calls the
 command depends on.
 
-The function gets the keyspace (a working copy of the data) and the parsed arguments. It may change
-only the keys that the usage line names, unless it clears whole databases, as FLUSHDB does. If it
-fails, or stores a value that is too large, its writes are undone.
+The function gets the keyspace and the parsed arguments. It may change only the keys that the usage
+line names, unless it clears whole databases, as FLUSHDB does. If it fails, or stores a value that
+is too large, its writes are undone.
 
 A function that visits all keys is a generator, which may be paused at each ``yield``.
 """

@@ -154,9 +154,8 @@ def _apply_ignoring_quota(
     """
     Apply *command*, and return the new state, the result, and the Keyspace that was used.
 
-    A Keyspace is a working copy of the state. None is returned in its place if the command is an
-    invalid pipeline or exceeds the limit on estimated running time (cost), or if it ran without a
-    Keyspace, as the commands of a user's machine do.
+    None is returned in its place if the command is an invalid pipeline or exceeds the cost limit,
+    or if it ran without a Keyspace, as the commands of a user's machine do.
 
     If *command* holds a script's writes, the caller may pass the script's Keyspace as
     *script_keyspace*. The writes are already in that Keyspace, so they are not run again.

@@ -1,8 +1,7 @@
 """
 Runs a command, pipeline or transaction in a keyspace, within limits on its cost and memory.
 
-The cost is the estimated running time in nanoseconds, and is the same on all servers. A request is
-*slow* if it costs more than QUICK_COST_MAX.
+A request is *slow* if it costs more than QUICK_COST_MAX.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -106,7 +105,7 @@ def run_within_limits(
 
 def run_request(machine: KeyedMachine, keyspace: Keyspace, command: Command) -> Result:
     """
-    Run *command* in *keyspace*, a working copy of the state, and return the result.
+    Run *command* in *keyspace* and return the result.
 
     *command* may be a pipeline or a transaction, which must be valid. Raise TooCostlyError if it
     needs too much time or memory.
@@ -190,7 +189,7 @@ def _split_into_chunks(
 
 def condition_holds(machine: KeyedMachine, keyspace: Keyspace, condition: Command) -> bool:
     """
-    Return whether a transaction's *condition* holds in *keyspace*, a working copy of the state.
+    Return whether a transaction's *condition* holds in *keyspace*.
 
     EXPECT requires that a read's result has a given hash, and WATCHED that a key has a given value.
     WRITTEN records that a watched key was written, so it never holds.

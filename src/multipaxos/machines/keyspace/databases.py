@@ -156,5 +156,5 @@ def key_counts(state: State) -> dict[int, int]:
 
 
 def has_garbage(state: State) -> bool:
-    """Return whether any database still has tree nodes (pages) of a deleted collection to free."""
+    """Return whether any database still has pages of a deleted collection to free."""
     return has_pages_to_free(state) or any(map(has_pages_to_free, other_databases(state).values()))

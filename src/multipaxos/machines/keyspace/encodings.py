@@ -4,8 +4,6 @@ How each version of the built-in state machines stores bytes as text, and which 
 Commands take the conversion functions and the limits from the :class:`StorageEncoding` of the
 running version, so the same command code can replay the log of any version. Bytes that are not
 valid UTF-8 are either encoded in base64 or escaped: see :mod:`multipaxos.machines.texts`.
-
-A cost is an estimate of the time that commands take, in units of about a nanosecond.
 """
 
 from collections.abc import Callable

@@ -7,8 +7,6 @@ In a state, databases 1 to 15 are nested in one hidden entry. In the flat mappin
 replaced by a placeholder. If a mapping has no placeholder, all its keys belong to database 0, even
 keys that seem to begin with a database prefix. The reason is that early versions and users' own
 state machines allow any key.
-
-A *page* is a node of the tree in which a collection is stored. Pages are hidden entries too.
 """
 
 from collections import defaultdict

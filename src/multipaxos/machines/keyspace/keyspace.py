@@ -2,11 +2,9 @@
 The keyspace: the interface through which commands read and change the state.
 
 Every key holds a ``str``. For a Redis string, that is the value, encoded in base64 if it is binary
-(:mod:`multipaxos.machines.texts`). For a collection, it is a short header that refers to the pages,
-the tree nodes that hold the elements (:mod:`.pages`). A key's entry is that ``str``, or a tuple
-that begins with the ``str`` and its expiry time: ATTACHED if the key expires with another key.
-
-A cost is an estimate of the time that commands take, in units of about a nanosecond.
+(:mod:`multipaxos.machines.texts`). For a collection, it is a short header that refers to the pages
+that hold the elements (:mod:`.pages`). A key's entry is that ``str``, or a tuple that begins with
+the ``str`` and its expiry time: ATTACHED if the key expires with another key.
 """
 
 from collections.abc import Callable, Iterable
@@ -502,8 +500,8 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         """
         Replace the entry of *key* with *entry*. If *entry* is None, delete the key.
 
-        If the key held a collection and *frees_pages* is true, also free the tree nodes (pages)
-        that hold the collection's elements.
+        If the key held a collection and *frees_pages* is true, also free the pages that hold the
+        collection's elements.
         """
         old = self._entries.get(key)
         if type(old) is str and type(entry) is str and old.isascii() and entry.isascii():

@@ -1,10 +1,9 @@
 """
 The low cost limits of versions 4 to 8 of the state machines that implement the Redis commands.
 
-A cost is an estimated running time, in nanoseconds. These versions limit the cost of each command
-on collections, and raise a transaction's limit with its length. Old links must be replayed with the
-limits of their version, so the figures never change. Later versions have only the limit in
-:mod:`.cost`.
+These versions limit the cost of each command on collections, and raise a transaction's limit with
+its length. Old links must be replayed with the limits of their version, so the figures never
+change. Later versions have only the limit in :mod:`.cost`.
 """
 
 from math import inf

@@ -1,11 +1,11 @@
 """
 The format of the values that our client library stores in a lock's key.
 
-Both the servers and the library's recipes (its locks, elections and so on) read and write these
-values only through this module. While a lock is held, its key has a value whose last field,
-``hold``, is the unique id of the acquisition. FLUSHDB revokes a held lock by renaming that field to
-``lost``, instead of deleting the key. A free lock normally has no key. The exception is a lock that
-an older version of the library has used: its key remains, and stores counters.
+Both the servers and the library's recipes read and write these values only through this module.
+While a lock is held, its key has a value whose last field, ``hold``, is the unique id of the
+acquisition. FLUSHDB revokes a held lock by renaming that field to ``lost``, instead of deleting the
+key. A free lock normally has no key. The exception is a lock that an older version of the library
+has used: its key remains, and stores counters.
 
 >>> text = held_lock_value('"ann"', since=17, acquisition_id="5f")
 >>> text

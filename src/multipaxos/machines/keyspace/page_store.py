@@ -1,9 +1,9 @@
 """
 Stores the pages of collections, gives each page a number, and frees unused pages.
 
-A collection (a Redis list, hash and so on) is a B+ tree, and a *page* is one of its nodes: a string
-for a leaf, or else ``(children, record counts, separators)``. A page is stored like a key, as
-``(page, HIDDEN_ENTRY_EXPIRY)``. That expiry time is in the past, which hides the page from clients.
+A page is a string for a leaf, or else ``(children, record counts, separators)``. A page is stored
+like a key, as ``(page, HIDDEN_ENTRY_EXPIRY)``. That expiry time is in the past, which hides the
+page from clients.
 
 The pages of a deleted collection are freed a few at a time, by later writes. Until then, its root
 page is listed in the meta page, which also holds the next page number and the count of pages.
@@ -141,7 +141,6 @@ class PageStore(WorkingCopy):
         pages = [get_entry(key)[0] for key in keys]
         sizes = map(size_of_page, pages)
         large_sizes = [size for size in sizes if size > self.encoding.large_value_bytes]
-        # A cost is an estimate of processor time.
         large_pages_cost = sum(size // BYTES_PER_COST_UNIT for size in large_sizes)
         self.add_command_cost(PAGE_COST * len(pages) + large_pages_cost)
         copies: list[Page] = []

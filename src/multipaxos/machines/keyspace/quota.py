@@ -6,7 +6,7 @@ state larger is never refused, so a state above its quota loses nothing, and cli
 Some other writes may exceed the quota too: see :mod:`multipaxos.runtime.node.quota_reserve`.
 
 Along with the size, this module maintains an index of the keys that must be found without a full
-scan. A collection is stored as a B+ tree, whose pages are hidden entries of the state.
+scan.
 
 A binary value is charged a third more than its length, because it is stored in base64. The layout
 of pages adds about 3 bytes to an element of a list, 12 to one of a set or hash, and 40 to an entry

@@ -1,8 +1,4 @@
-"""
-Finds the keys that match a pattern, for commands such as KEYS and SCAN.
-
-A cost is an estimated running time, in nanoseconds.
-"""
+"""Finds the keys that match a pattern, for commands such as KEYS and SCAN."""
 
 from collections.abc import Iterable, Iterator
 from itertools import compress, filterfalse, islice
