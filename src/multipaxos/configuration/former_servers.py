@@ -1,10 +1,10 @@
 """
 The list of a cluster's former servers: one peer address on each line.
 
-It is a file beside the configuration, because an earlier release would refuse another key there.
-A comment marks each server that was taken out of the configuration while it still served. It gives
-the origin of that server's chain: the prefix of the chain's id. A restore from a backup, or a
-forced recovery after quorum loss, starts a new chain with the same origin.
+It is a file beside the configuration, because an earlier release would refuse another key there. A
+comment marks each server that was taken out of the configuration while it still served. It gives
+the origin of that server's chain: the prefix of the chain's id. A successor chain has the same
+origin.
 """
 
 import os

@@ -1,5 +1,5 @@
 """
-Parses the section ``multipaxos`` in the YAML of Patroni, the failover manager for PostgreSQL.
+Parses the section ``multipaxos`` in Patroni's YAML file.
 
 The section says where our servers are, and which of them runs on this host.
 """

@@ -3,7 +3,4 @@ Runs the replication protocol on a real host. ARCHITECTURE.md draws the layers o
 
 Read ``ports`` (the I/O interfaces) and ``driver`` first, then ``node.node`` (one cluster member)
 and ``server``. ``process`` runs a server as a program of its own.
-
-A server's *replica* is the object that runs the protocol. Its *driver* performs the protocol's
-effects: it saves, sends and sets timers.
 """

@@ -180,7 +180,6 @@ def _compose_replica(
         # it must wait longer, because a member pauses before it retries a failed connection.
         grace_seconds = settings.founding_grace_seconds + RETRY_SECONDS_MAX
         settings = replace(settings, founding_grace_seconds=grace_seconds)
-    # Each strategy is a mixin that adds one feature to the protocol.
     replica_class = compose(options.strategies)
     replica = replica_class(
         membership=options.config.membership(options.uid),

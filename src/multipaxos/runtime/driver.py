@@ -1,12 +1,8 @@
 """
 The driver passes events to the Paxos protocol, and performs the resulting effects in a safe order.
 
-An event is a message, a timer or a client's request. The protocol does no input or output itself.
-It returns the event's effects in an *outbox*: a save to disk, messages, timers and answers to
-clients.
-
-The protocol decides the links, the entries of the replicated log, one after the other. A *slow*
-link is large, or takes long to apply.
+An event is a message, a timer or a client's request. A *slow* link is large, or takes long to
+apply.
 
 The same driver runs on a real server and, with a simulated clock, disk and network, in the
 simulator.

@@ -1,8 +1,4 @@
-"""
-A server's start-up options.
-
-A *strategy* is a mixin that adds one feature to the protocol.
-"""
+"""A server's start-up options."""
 
 import os
 import socket
@@ -173,7 +169,7 @@ class ServerOptions:
     @property
     def strategies(self) -> tuple[str, ...]:
         """
-        The names of the strategies (optional protocol features) that the server runs.
+        The names of the strategies that the server runs.
 
         The ``without`` option cannot remove those that are listed in REQUIRED_STRATEGIES.
         """

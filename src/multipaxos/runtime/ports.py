@@ -1,9 +1,7 @@
 """
-Interfaces to the network, disk, threads and clock for the *driver*, which runs the Paxos protocol.
+Interfaces to the network, disk, threads and clock for the driver.
 
-The driver feeds events (messages, timers and client requests) to the protocol, and does the
-resulting input and output. Each interface has a real implementation, and a simulated one in the
-simulator.
+Each interface has a real implementation, and a simulated one in the simulator.
 """
 
 from collections.abc import Callable, Hashable

@@ -251,8 +251,8 @@ class _Process:
         print_line(Text(title, style="bold"))
         if not self.options.is_brief:
             stack = strategy_lines(describe_strategies(type(server.replica)), self.console.console)
-            # The protocol is composed of mixins (strategies). List them if all output is wanted, or
-            # if the user has added a mixin and needs to see where it comes in the order.
+            # List the strategies if all output is wanted, or if the user has added a strategy and
+            # needs to see where it comes in the order.
             user_mixins = self.options.extra
             shows_stack = self._prints_all or user_mixins
             lines = stack if shows_stack else [verbose_hint()]

@@ -6,7 +6,7 @@ had happened.
 
 Every message carries its sender's save count, which has three parts:
 
-- The incarnation id (``birth``): a random id that changes when the server loses its stored state.
+- The birth: a random id that changes when the server loses its stored state.
 - The run id: a random id that changes whenever the server's process starts.
 - The number of times that the server has saved its state to disk.
 
@@ -46,8 +46,8 @@ class RollbackDetector:
     """
     Finds out whether this server has started from an old copy of its disk, by asking its peers.
 
-    *replica* is the object that runs the Paxos protocol. *run_id* is a random id of this process.
-    *saves* is how many times the state has been saved, according to the disk.
+    *run_id* is a random id of this process. *saves* is how many times the state has been saved,
+    according to the disk.
 
     The server starts the protocol once all peers have answered, or after *wait_seconds* at the
     latest. If *is_restored* is true, the operator has declared that the disk is old, so no peer is

@@ -1,8 +1,7 @@
 """
 One server: a node, with its ports for peers, clients and metrics.
 
-The *node* is the part that talks to the peers. Its *replica* is the Paxos logic, without I/O, and
-its *driver* performs the replica's saves, sends and timers.
+The *node* is the part that talks to the peers.
 """
 
 import select
@@ -118,7 +117,7 @@ class Server(Node):
             yield from filter(None, [why_unreachable(options.config, options.uid)])
         yield from filter(None, [security_warning(options), why_no_lua()])
         disabled_features = options.without
-        for name in REQUIRED_STRATEGIES:  # A strategy is a mixin that adds a protocol feature.
+        for name in REQUIRED_STRATEGIES:
             if name in disabled_features:
                 yield f"{name} stays on: without it, this server would fall behind the others"
         cluster_configuration = self.replica.snapshot.charter

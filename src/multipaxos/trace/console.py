@@ -19,7 +19,7 @@ NO_PROGRESS_KINDS = frozenset(
     {"sent", "delivered", "refused", "datagram refused", "waiting", "round lost"}
 )
 """The kinds of events that show no progress, and so do not end the suppression of repeats."""
-# The layout of the list of a server's strategies (its stack of protocol mixins).
+# The layout of the list of a server's strategies.
 STACK_INDENT = 4
 STACK_NAME_WIDTH = 20
 STACK_WIDTH_MIN = 40

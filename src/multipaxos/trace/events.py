@@ -1,4 +1,4 @@
-"""Trace events, and the observer that records them as a server's driver (its I/O layer) works."""
+"""Trace events, and the observer that records them as a server's driver works."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

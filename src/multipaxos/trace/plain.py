@@ -80,6 +80,6 @@ def master_elected_by(link: object) -> str | None:
 
 
 def voters_in(charter: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the voting members in the plain *charter* (the members and shared settings)."""
-    # A member votes only once its incarnation id ("birth") is recorded.
+    """Return the voting members in the plain *charter*."""
+    # A member votes only once its birth is recorded.
     return tuple(member["uid"] for member in charter["members"] if member["birth"])

@@ -1,4 +1,4 @@
-"""Reads a cluster's quorums from its trace (recorded events): from the header, and per link."""
+"""Reads a cluster's quorums from its trace: from the header, and per link."""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
@@ -54,7 +54,7 @@ class QuorumsByLink:
         by_first_link: dict[int, Quorums] = {}
         for event in events:
             if event.kind == "members":
-                # The charter holds the members and shared settings ("rules") as of link "since".
+                # The charter applies as of link "since".
                 charter = event.fields["charter"]
                 voters = voters_in(charter)
                 if charter["since"] == 0:

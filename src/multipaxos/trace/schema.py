@@ -150,7 +150,6 @@ KINDS: Mapping[str, Mapping[str, str]] = {
     # The founders have bootstrapped a new chain.
     "founded": {**_PROTOCOL_EVENT, "founders": "list"},
     "rejoined": {**_PROTOCOL_EVENT, "votes_from": "count"},
-    # The charter holds the members and shared settings.
     "members": {**_PROTOCOL_EVENT, "charter": "charter"},
     # The disk was rolled back and may lack votes. The witness is the server that revealed this.
     "forgot": {**_PROTOCOL_EVENT, "witness": "uid", "voted": "count"},

@@ -35,7 +35,7 @@ def unplain(value: object, hint: Any) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class UsersMessage:
-    """A message of a user-defined strategy (protocol mixin), whose class is not available here."""
+    """A message of a user-defined strategy, whose class is not available here."""
 
     name: str
     fields: Mapping[str, object]

@@ -1,9 +1,6 @@
 """
 Converts links and durable state to JSON and back.
 
-The durable state has two parts: the *snapshot* is the replicated data, and the *votes* are the
-server's own Paxos state. An *update* is a client's request inside a link.
-
 This module also checks the constraints that involve several fields:
 
 - None of the servers that began the cluster may be listed twice, nor may any client session.
@@ -216,7 +213,7 @@ def founding_from_wire(link: wire.WireFounding) -> links.Founding:
 
 
 def _charter_from_wire(wire_charter: wire.WireCharter) -> charter.Charter:
-    """Convert and validate the charter: the cluster's members and shared settings (rules)."""
+    """Convert and validate the charter."""
     _check_unique("member", (member.uid for member in wire_charter.members))
     converted = convert(wire_charter, charter.Charter)
     try:

@@ -1,8 +1,4 @@
-"""
-Converts messages and their envelopes (sender, receiver and so on) to JSON and back.
-
-A *strategy* is a mixin that adds one feature to the protocol.
-"""
+"""Converts messages and their envelopes (sender, receiver and so on) to JSON and back."""
 
 from collections.abc import Callable
 from dataclasses import replace

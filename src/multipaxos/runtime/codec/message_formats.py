@@ -4,9 +4,9 @@ Derives the wire format of a message from its dataclass.
 ``FetchPart(at=9, number=1)`` becomes ``{"type":"fetch_part",…,"at":9,"number":1}``. A field is left
 out if it has its default value.
 
-Every message also has the fields of its *envelope*, such as the sender, the receiver and ``link``
-(the number of an entry of the replicated log). If a message's own field has the name of an envelope
-field, an underscore is appended to the message's field, as in ``"link_"``.
+Every message also has the fields of its *envelope*, such as the sender, the receiver and ``link``.
+If a message's own field has the name of an envelope field, an underscore is appended to the
+message's field, as in ``"link_"``.
 
 Messages that existed in the first release keep that release's field names and limits.
 """
@@ -183,8 +183,8 @@ _FIELD_CODECS: Mapping[Any, _FieldCodec] = {
         lambda decided: (decided.number, conversions.link_to_raw(decided.link)),
         lambda pair: links.DecidedLink(number=pair[0], link=conversions.link_from_raw(pair[1])),
     ),
-    # A Link (a log entry) is embedded as raw JSON, so one encoding serves all its receivers.
-    # msgspec does not allow Raw in a union, so ``Link | None`` needs its own entry in this table.
+    # A Link is embedded as raw JSON, so one encoding serves all its receivers. msgspec does not
+    # allow Raw in a union, so ``Link | None`` needs its own entry in this table.
     links.Link: _FieldCodec(Raw, conversions.link_to_raw, conversions.link_from_raw),
     links.Link | None: _FieldCodec(
         Raw, conversions.link_or_none_to_raw, conversions.link_or_none_from_raw

@@ -1,10 +1,6 @@
 """
 The wire format, field by field: the structures of links, states and envelopes.
 
-Some field names need translating. A *founder* is an initial member of the cluster. A server's
-*birth* is its incarnation id, which changes if the server loses its state. The *charter* is the
-replicated record of the cluster's members and its *rules*, the shared settings.
-
 These structures mirror the JSON in a packet capture; the protocol's dataclasses document what the
 fields mean, and use the same attribute names. Every name has a character set and a length limit,
 and every number a range. Anything else, including unknown fields, is refused.

@@ -1,9 +1,7 @@
 """
 The gauges and the health of a server, which are read from it at each scrape by Prometheus.
 
-In the help texts, an *update* is a client's request, and a *caller* is a server that probes this
-server. The *lab* is the teaching tool that injects faults. A *keeper* is a process that stores the
-data of an external Valkey server in the cluster.
+In the help texts, a *caller* is a server that probes this server.
 """
 
 from collections import Counter
@@ -190,7 +188,7 @@ class ServerMonitor(Collector):
         used_help = "The size of the state, as the quota counts it."
         state_bytes = snapshot.tally().bytes
         yield _gauge("quota_used_bytes", used_help, state_bytes)
-        quota_mib = quota_mib_of(snapshot.charter)  # The charter holds the replicated settings.
+        quota_mib = quota_mib_of(snapshot.charter)
         yield _gauge(
             "quota_bytes",
             "The quota of the state; infinite until all servers are upgraded.",

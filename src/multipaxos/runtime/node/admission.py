@@ -1,7 +1,7 @@
 """
 Decides when a request is handed to the Paxos protocol, and whether it is refused instead.
 
-The cost (running time) of each request is estimated once, when it arrives. There are three kinds:
+The cost of each request is estimated once, when it arrives. There are three kinds:
 
 - A *cheap* request is handed over at once.
 - A *costly* request may have to wait for an admission slot (:mod:`.admission_queue`). Reads and
@@ -19,8 +19,7 @@ server (:mod:`.costly_reads`).
 
 A write is refused if it would make the state too large for the server's memory. The *reserve* is
 extra space beyond that limit and beyond the cluster's quota. Some writes may use a fraction of the
-reserve; see :mod:`.quota_reserve`. The quota is part of the *charter*, the cluster's replicated
-configuration, and ``snapshot.tally()`` measures the state.
+reserve; see :mod:`.quota_reserve`.
 
 A *dry run* measures a request by applying it and discarding the result.
 :mod:`multipaxos.thresholds` has the figures that this module uses, and their reasons.

@@ -1,7 +1,7 @@
 """
 Limits the total cost of the requests that a server has in flight, and queues the excess.
 
-A request's cost is its estimated running time. Cheap requests bypass this queue.
+Cheap requests bypass this queue.
 """
 
 from collections.abc import Callable, Collection

@@ -139,7 +139,7 @@ def active_alarms(
 
 
 def _state_size_alarms(replica: BaseReplicatedValue, bytes_max: int) -> Iterator[tuple[str, str]]:
-    # tally() measures the state, and the charter holds the cluster's replicated settings.
+    # tally() measures the state.
     used_mib = replica.snapshot.tally().bytes / MIB
     quota_mib = quota_mib_of(replica.snapshot.charter)
     if quota_mib and used_mib > NEARLY_FULL_FRACTION * quota_mib:

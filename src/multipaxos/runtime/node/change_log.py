@@ -283,7 +283,6 @@ class ChangeLog:
         count = max(len(commands), sum(map(len, commands)) // ARGUMENTS_PER_CHANGE)
         characters = sum(map(count_characters, commands)) if count <= CHANGES_MAX else 0
         if not applied.has_only_small_overwrites and count <= CHANGES_MAX:
-            # The pages are the B+ tree nodes that store lists, sets and other collections.
             replaced_size = _overwritten_size(applied, keys) + applied.replaced_page_bytes
             characters = max(characters, replaced_size)
         if applied.precomputed_changes:

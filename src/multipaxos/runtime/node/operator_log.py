@@ -48,7 +48,7 @@ class OperatorLog:
         self._now = now
         self._chain = ""
         self._charter: Charter | None = None
-        """The last logged membership and replicated settings (``rules``)."""
+        """The last logged membership and rules."""
         self._master: str | None = None
         self._readiness: str | None = None
         """

@@ -1,8 +1,6 @@
 """
 Persists that a server was removed from its cluster, or that its chain was replaced.
 
-Restoring a backup, or a forced recovery after quorum loss, replaces the chain by a successor chain.
-
 A server learns these facts from a peer. It stores them, because that peer may be unreachable at the
 server's next start. The record has a file of its own, so the state file stays unchanged, and an
 operator can discard the record by deleting that file.

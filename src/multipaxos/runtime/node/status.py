@@ -1,9 +1,7 @@
 """
 The reports that a server gives about itself: its status, members, readiness and history.
 
-The members come from the charter, the replicated record of the membership and the settings
-(``rules``). A member's ``birth`` is its incarnation id, which is empty until the member may vote.
-``founding`` is the chain's first link, and ``instance`` is the number of the link in progress.
+A member's birth is empty until the member may vote.
 """
 
 import json

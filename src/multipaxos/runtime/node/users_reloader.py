@@ -1,9 +1,9 @@
 """
 Reloads a server's file of user accounts, and replicates the newest version through the chain.
 
-The chain's charter (the replicated cluster configuration) holds a copy of the users' file. A server
-whose local file is newer uses it at once, even without a majority, and proposes it. So all servers
-end up with the newest file that any of them has.
+The chain's charter holds a copy of the users' file. A server whose local file is newer uses it at
+once, even without a majority, and proposes it. So all servers end up with the newest file that any
+of them has.
 """
 
 from collections.abc import Callable

@@ -3,8 +3,8 @@ Bootstraps the default three-server cluster from its first server, so that any t
 
 Bootstrapping normally needs every server, because a server without state may have voted and
 forgotten it. But servers that share a directory can see that none of them has any state. The first
-server then writes a bootstrap file for each server. The file holds link 0 (``Founding``), which
-defines the initial members, their incarnation ids (``birth``) and the settings (``rules``).
+server then writes a bootstrap file for each server. The file holds the founding, which defines the
+initial members, their births and the rules.
 
 A server that finds its bootstrap file starts as if it had been down since link 0. It deletes the
 file before it saves anything, so it can never start that incarnation twice (the invariant

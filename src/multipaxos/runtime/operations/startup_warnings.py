@@ -71,7 +71,7 @@ def security_warning(options: ServerOptions) -> str | None:
 
 def configuration_drift(config: Config, charter: Charter | None) -> Iterator[str]:
     """
-    Describe how *config* differs from *charter*, the replicated members and settings (``rules``).
+    Describe how *config* differs from *charter*.
 
     Where they differ, the charter applies.
     """

@@ -84,7 +84,7 @@ class AddressBook:
 
     def update_members(self, charter: Charter, local_uid: PeerID) -> None:
         """
-        Take the members' addresses from *charter*, the chain's record of its members.
+        Take the members' addresses from *charter*.
 
         A removed member keeps its address here, so that it can be notified of its removal.
         """
@@ -100,7 +100,7 @@ class AddressBook:
         }
         self._replicated |= changed
         self._update_resolver()
-        # A member has no incarnation id (birth) until it may vote.
+        # A member has no birth until it may vote.
         self._joining = {member.uid for member in charter.members if not member.birth}
         self._confirmed -= changed.keys()
         for uid in changed.keys() | self._joining:

@@ -41,11 +41,7 @@ class RemovalNotice(msgspec.Struct, frozen=True, kw_only=True):
     """The id of the chain that this chain replaced, from a backup or by force after quorum loss."""
     link: int
     births: tuple[str, ...]
-    """
-    The incarnation ids of the members that may vote on link number ``link``.
-
-    A server gets a new random incarnation id (``birth``) if it loses its disk.
-    """
+    """The births of the members that may vote on link number ``link``."""
     lacks_majority: bool = False
     """
     Whether the sender cannot reach a majority. Release 0.7.0 omits this field.

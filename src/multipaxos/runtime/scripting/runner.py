@@ -2,8 +2,7 @@
 Runs the Lua scripts whose writes this server will propose for the replicated log.
 
 A script request holds one script, or a transaction that contains scripts. An execution's
-``workspace`` records its reads and writes. An *update* is any client request that awaits its link.
-See also :mod:`multipaxos.chain.evaluation`.
+``workspace`` records its reads and writes. See also :mod:`multipaxos.chain.evaluation`.
 
 A script runs on the state that the next link will be applied to, and sees that link's timestamp as
 the current time. The script's writes and reply are called its *effects*. The link holds these
@@ -277,7 +276,7 @@ class ScriptRunner:
         admission = server.requests.admission
         effects_builder = EffectsBuilder(
             machine,
-            quota_mib=quota_mib_of(before.charter),  # The charter is the cluster's configuration.
+            quota_mib=quota_mib_of(before.charter),
             memory_limit=admission.headroom.limit(sized_state.bytes),
             # Database 0 may grow to this size, however large the other databases are.
             protected_bytes=admission.protected_bytes(),
@@ -416,8 +415,8 @@ class ScriptRunner:
         slow = self._slow_script
         if driver.halted:
             return
-        # Ask may_propose() even if another server is the master (the leader): if that master has
-        # failed, every server proposes its own requests.
+        # Ask may_propose() even if another server is the master: if that master has failed, every
+        # server proposes its own requests.
         is_proposer = replica.leader() in (None, replica.uid) or replica.may_propose()
         are_threads_busy = self._threads.are_busy()
         self._pause_iterations = max(self._pause_iterations - 1, int(are_threads_busy))

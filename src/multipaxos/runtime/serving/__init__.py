@@ -1,6 +1,5 @@
 """
 Connects a server to the Redis front end, the code that talks to Redis clients.
 
-Start at ``back_end`` and ``session``. The ``proxy_*`` modules serve our Redis proxy, which gives
-clients one address for the whole cluster.
+Start at ``back_end`` and ``session``. The ``proxy_*`` modules serve the proxy.
 """

@@ -2,8 +2,8 @@
 A server's side of a connection from our Redis proxy. ``proxy_protocol`` defines the messages.
 
 The proxy forwards its clients' requests, which this module validates and proposes. As in RPC, a
-call is a message that expects an answer. Its ``number`` is the id that the answer repeats. A
-successful outcome is ``Chosen``; its ``link`` is a log index, or 0 if no log entry is involved.
+call is a message that expects an answer. Its ``number`` is the id that the answer repeats. The
+``link`` of a ``Chosen`` outcome is 0 if no link is involved.
 """
 
 import re

@@ -152,8 +152,8 @@ class ServerSession(BackEndSession):
             self._proxy.stop()
 
     def _has_databases(self) -> bool:
-        # Until this server has the log's bootstrap entry (founding), it cannot know whether the
-        # cluster supports multiple databases.
+        # Until this server has the founding, it cannot know whether the cluster supports multiple
+        # databases.
         replica = self._node.replica
         return replica.founding is not None and supports_databases(replica.machine)
 

@@ -140,7 +140,6 @@ def is_replayable(save: Save, before: DurableState) -> bool:
     """
     if not save.decided and save.state.snapshot is not before.snapshot:
         return False
-    # A state's instance is the number of its first undecided link.
     return len(save.decided) == save.state.instance - before.instance
 
 
@@ -148,8 +147,7 @@ def switches_version(save: Save, before: DurableState) -> bool:
     """
     Return whether *save* changes the state machine's version, or adds a charter for the first time.
 
-    A *charter* is the replicated record of the cluster's members and settings. Clusters that were
-    created by old releases start without one.
+    Clusters that were created by old releases start without one.
     """
     old = before.snapshot.charter
     new = save.state.snapshot.charter

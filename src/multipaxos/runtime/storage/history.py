@@ -1,8 +1,8 @@
 """
-Compacts, caches and replays the history of decided log entries (links).
+Compacts, caches and replays the history of decided links.
 
-The master renews its lease on leadership by adding a link to the log. To save space, a lease and
-its consecutive renewals are merged into one link in the older part of the history.
+The master renews its lease by adding a link to the log. To save space, a lease and its consecutive
+renewals are merged into one link in the older part of the history.
 
 The field ``bid`` of such a link normally identifies the master's request for the lease. In a merged
 link, it holds the number of renewals instead.

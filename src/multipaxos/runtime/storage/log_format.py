@@ -113,8 +113,8 @@ class _SaveRecord(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True
     """The accepted link, if there is one."""
     life: Raw = _ABSENT
     """
-    The state's rarely changing fields, such as its ``birth`` (the server's incarnation id); see
-    ``incarnation_fields``. They are present only if they have changed since the previous save.
+    The state's rarely changing fields, such as its ``birth``; see ``incarnation_fields``. They are
+    present only if they have changed since the previous save.
     """
     early: tuple[wire.WireEarlyVote, ...] = ()
     """

@@ -1,8 +1,8 @@
 """
 Describes trace events in English, for the console, test scenarios, diagrams and the browser UI.
 
-Protocol events carry their own ``text``; EVENT_WORDINGS overrides it only where necessary. An
-event's ``instance`` is the number of a link. A ``wires`` event lists the blocked network paths.
+Protocol events carry their own ``text``; EVENT_WORDINGS overrides it only where necessary. A
+``wires`` event lists the blocked network paths.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -313,7 +313,7 @@ def _forwarded(fields: Fields) -> str:
 
 
 def _lease_began(fields: Fields) -> str:
-    # The lease counts from the server's bid: its proposal to be master.
+    # The lease counts from the server's bid.
     duration = format_duration(fields["seconds"])
     return f"is master and trusts its lease for {duration} from its bid on"
 

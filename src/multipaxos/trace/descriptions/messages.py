@@ -2,7 +2,6 @@
 Describes the protocol messages in a trace: as a brief label, a full label or a sentence.
 
 Messages come in their plain (JSON) form: a dict of their fields, with the class name as ``type``.
-A proposal id such as ``2.A`` is round 2 of server A.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,8 +1,8 @@
 """
-Formats the names, numbers, values and times in a trace (a run's recorded events) for display.
+Formats the names, numbers, values and times in a trace for display.
 
 Values come in their plain (JSON) form. A trace may contain anything, so they are escaped and
-truncated. An update is a client's command in a link, and ``Founding`` is a chain's first link.
+truncated.
 """
 
 import re
