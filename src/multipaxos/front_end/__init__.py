@@ -1,7 +1,5 @@
 """
-The Redis front end: it speaks the Redis protocol to clients, for a server or for our Redis proxy.
-
-The proxy runs beside an application, and forwards its commands to the cluster's servers.
+The Redis front end: it speaks the Redis protocol to clients, for a server or for the proxy.
 
 ``commands`` parses requests into actions (objects that say what to do), without I/O. ``port``
 accepts client connections, and performs their actions. ``requests`` turns commands, blocking pops

@@ -1,9 +1,4 @@
-"""
-The interface between the Redis front end and its back end: a server, or our proxy to the servers.
-
-The back end submits requests to the chain. A request's outcome is either ``Chosen``, which has its
-result and its link, or the reason why it has no result.
-"""
+"""The interface between the Redis front end and its back end: a server or the proxy."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Mapping

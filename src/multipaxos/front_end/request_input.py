@@ -1,5 +1,5 @@
 """
-Reads a connection's requests, and turns each into an *action*: an object that says what to do.
+Reads a connection's requests, and turns each into an action.
 
 The actions are defined in :mod:`~multipaxos.front_end.commands.actions`. ``Propose`` submits a
 command to the cluster. Its ``encoding`` formats the RESP reply, and is None for our own extension

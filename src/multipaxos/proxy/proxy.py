@@ -2,8 +2,7 @@
 The core of the Redis proxy: accepts clients and tracks their logins. It opens no sockets itself.
 
 Clients with the same user and password share a login context. Its ``port`` serves these clients,
-and its ``upstream`` has the connections to the servers. A restore from a backup, or a forced
-recovery after quorum loss, begins a new chain (the successor), and makes the old chain obsolete.
+and its ``upstream`` has the connections to the servers.
 """
 
 from collections import Counter, deque

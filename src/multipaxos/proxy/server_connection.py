@@ -1,9 +1,4 @@
-"""
-Our Redis proxy's connection to one server. It logs in, polls the server's status, and reconnects.
-
-Restoring a backup, or a forced recovery after quorum loss, begins a new chain with a new name, and
-makes the old chain obsolete.
-"""
+"""The proxy's connection to one server. It logs in, polls the server's status, and reconnects."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

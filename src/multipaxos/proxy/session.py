@@ -1,10 +1,4 @@
-"""
-The parts of serving a client that differ between our Redis proxy and a server.
-
-The proxy gives Redis clients one address that survives failovers. Clients with the same credentials
-share a login context. Its ``upstream`` has the connections to the servers, and its ``port`` has the
-state and configuration for serving those clients.
-"""
+"""The parts of serving a client that differ between our Redis proxy and a server."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace

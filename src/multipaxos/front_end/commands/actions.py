@@ -1,7 +1,7 @@
 """
 The state of a Redis client's connection, and the actions that the connection can perform.
 
-The module ``interpreter`` turns each request into an action: an object that says what to do.
+The module ``interpreter`` turns each request into an action.
 """
 
 from collections.abc import Mapping

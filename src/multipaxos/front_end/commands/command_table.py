@@ -1,8 +1,8 @@
 """
 Command syntax: argument parsing, and tables for the commands outside the state machine.
 
-The tables map commands such as PING to functions that return an action: an object that tells the
-connection what to do. Arguments arrive as bytes. Errors use Redis' wording.
+The tables map commands such as PING to functions that return an action. Arguments arrive as bytes.
+Errors use Redis' wording.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,5 +1,5 @@
 """
-Turns each request of a client into an action that says what to do. It does no I/O.
+Turns each request of a client into an action. It does no I/O.
 
 Connection and server commands follow Redis. The data commands are defined by the state machine,
 which users can replace; ``machine.forms`` has their syntax. All other features are subcommands of

@@ -1,9 +1,9 @@
 """
 Parses the MULTIPAXOS commands, which Redis lacks: requests with ids, stale reads, membership.
 
-Each handler returns an action, which tells the connection what to do. The data commands, such as
-SET, are validated here too. ``machine.forms`` has their syntax, and ``machine.bounded`` adds a size
-limit to the commands that can grow a value.
+Each handler returns an action. The data commands, such as SET, are validated here too.
+``machine.forms`` has their syntax, and ``machine.bounded`` adds a size limit to the commands that
+can grow a value.
 
 A client library uses these subcommands:
 
@@ -156,7 +156,7 @@ def _inject_time_or_seed(command: Command, machine: StateMachine) -> Command:
 
 def _reconfiguration_command(arguments: Sequence[bytes], config: CommandConfig) -> Command:
     """
-    Return a command that changes the cluster's members or its shared settings (the rules).
+    Return a command that changes the cluster's members or its rules.
 
     The servers decide whether the change is allowed when they apply the command. Two things cannot
     be checked then, so they are checked here: that the addresses are valid, and that this server
@@ -250,7 +250,6 @@ def _watch(request: CommandRequest) -> Action:
         StreamKeyChanges,
         position=position,
         database=request.client_state.database,
-        # The register is the state machine whose commands may omit the key.
         uses_register_machine=isinstance(unwrap_machine(request.config.machine), Register),
         accepts_base64=request.client_state.accepts_base64,
     )

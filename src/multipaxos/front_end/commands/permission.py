@@ -1,5 +1,5 @@
 """
-Checks each action (parsed request) against its client's access rights, before it is performed.
+Checks each action against its client's access rights, before it is performed.
 
 For a command on the stored data, such as SET, :mod:`multipaxos.front_end.rights` derives the needed
 rights from the keys that the command reads and writes. For any other command, such as INFO or

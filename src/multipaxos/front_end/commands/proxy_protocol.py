@@ -1,5 +1,5 @@
 """
-The messages between our Redis proxy, which hides failovers from its clients, and a server.
+The messages between the proxy and a server.
 
 The proxy sends ``MULTIPAXOS PROXY`` with a list of messages in MessagePack. The server sends bulk
 strings, each a :class:`Status` or an :class:`Answer`, in any order.

@@ -1,8 +1,8 @@
 """
 Parses the Redis commands that concern the connection or the server, not the data.
 
-Each handler returns either an encoded reply, or an action that tells the connection what to do.
-``local_command`` is the handler for commands that are answered without consulting other servers.
+Each handler returns either an encoded reply, or an action. ``local_command`` is the handler for
+commands that are answered without consulting other servers.
 """
 
 import re
@@ -245,7 +245,6 @@ def _client_setinfo(request: CommandRequest) -> Action:
 @COMMANDS.register("CONFIG GET parameter [parameter ...]", needs=ANY_USER)
 def _config_get(request: CommandRequest) -> Action:
     patterns = [*map(decode_truncated, request.arguments)]
-    # The cost is an estimate of the processor time for compiling the glob patterns.
     if sum(map(cost_to_compile, map(as_latin1, patterns))) > QUICK_COST_MAX:
         raise InvalidCommandError(
             "REFUSED these patterns would take too long to compile: send fewer"

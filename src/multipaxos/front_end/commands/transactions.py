@@ -2,7 +2,6 @@
 Transactions: MULTI, EXEC, DISCARD and WATCH.
 
 Commands between MULTI and EXEC are queued, and are then submitted to the cluster as one request.
-The queue holds actions, which are parsed commands: a ``Propose`` is a command for the cluster.
 :mod:`multipaxos.chain.watches` explains how WATCH works.
 """
 

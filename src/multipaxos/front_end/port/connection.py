@@ -1,10 +1,4 @@
-"""
-One Redis client's connection. Its requests are parsed into actions, and answered in order.
-
-This code runs in a server or in our Redis proxy; either is the *back end* that takes the requests
-to the cluster. The *I/O worker* (see :mod:`.io_worker`) is a fast path for busy clients that send
-one command at a time. It takes over such a client's socket for a while, and then gives it back.
-"""
+"""One Redis client's connection. Its requests are parsed into actions, and answered in order."""
 
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,9 +1,4 @@
-"""
-The state that all connections on the TCP port for Redis clients share.
-
-Both a cluster server and our Redis proxy have such a port. The back end is the part of either that
-submits the clients' requests to the cluster.
-"""
+"""The state that all connections on the TCP port for Redis clients share."""
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable

@@ -1,9 +1,4 @@
-"""
-Performs each action (parsed request) of a Redis client, or passes it to the code that does.
-
-This code runs in both the servers and our Redis proxy. The back end is the part of either that
-submits requests to the cluster. The outcome of a request is ``Chosen`` if it has a result.
-"""
+"""Performs each action of a Redis client, or passes it to the code that does."""
 
 from collections.abc import Callable
 from functools import partial

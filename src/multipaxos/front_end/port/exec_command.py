@@ -1,8 +1,8 @@
 """
 Serves EXEC: submits the commands that a client has queued since MULTI, and builds the reply.
 
-``commands.transactions`` has queued them as actions (parsed commands). ``Propose`` (a data command)
-and ``RunScript`` actions go to the cluster, and all others are answered locally.
+``commands.transactions`` has queued them as actions. ``Propose`` (a data command) and ``RunScript``
+actions go to the cluster, and all others are answered locally.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -2,7 +2,7 @@
 Formats and parses the reply to INFO.
 
 This module also fills in the fields about clients, which are the same for a server and for our
-Redis proxy. They come from a PortContext, the state that the connections of a listening port share.
+Redis proxy. They come from a PortContext.
 """
 
 from collections.abc import Collection, Mapping

@@ -6,9 +6,6 @@ the worker. The worker reads all its sockets in one loop, and submits their comm
 gives a socket back to the ClientConnection as soon as the client sends anything else, or if a batch
 of scripts was refused as a whole. The worker is not a thread. It only saves time: without it,
 clients get the same replies.
-
-The back end, a server or our Redis proxy, submits requests to the replicated state machine. The
-outcome of a request is ``Chosen`` (it has a result), ``Refused`` or ``Unknown``.
 """
 
 import select

@@ -1,8 +1,4 @@
-"""
-The Twisted factory that accepts the connections of Redis clients.
-
-The back end submits their requests to the cluster. It is a Paxos server, or our Redis proxy.
-"""
+"""The Twisted factory that accepts the connections of Redis clients."""
 
 from collections.abc import Callable
 from typing import Any, cast

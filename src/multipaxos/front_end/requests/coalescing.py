@@ -4,8 +4,8 @@ Coalescing: the commands of several clients are submitted together, as one pipel
 They then share the overhead of a request, such as its id and its place in the server's queue. A
 client that gives its request an id may retry under that id, so such requests are never coalesced.
 
-Nothing here knows how long a command takes. If the back end (a server, or our Redis proxy) finds a
-pipeline too costly, it rejects it, and each of its commands is then submitted by itself.
+Nothing here knows how long a command takes. If the back end finds a pipeline too costly, it rejects
+it, and each of its commands is then submitted by itself.
 """
 
 from collections.abc import Callable, Sequence

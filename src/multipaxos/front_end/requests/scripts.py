@@ -2,8 +2,7 @@
 Submits clients' Lua scripts to the cluster in batches, and distributes the replies.
 
 The server and our Redis proxy each subclass :class:`ScriptSubmitter`. A script request is a list of
-steps, each a script or an ordinary command (``Apply``). Its outcome is ``Chosen`` if it has a
-result, and ``Refused`` if it was not executed.
+steps, each a script or an ordinary command (``Apply``).
 """
 
 from abc import ABC, abstractmethod
