@@ -1,8 +1,4 @@
-"""
-The cluster's members and its shared settings (its *rules*), as one server reports them.
-
-A restore from backup, or a forced recovery after quorum loss, begins a chain with a new name.
-"""
+"""The cluster's members and rules, as one server reports them."""
 
 import json
 from collections.abc import Mapping

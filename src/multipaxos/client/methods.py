@@ -3,8 +3,7 @@ The methods of a *store*: the object through which a program uses the replicated
 
 The network client, ``Value``, is one kind of store. The methods are written as coroutines that
 build on ``execute``. :class:`BlockingMethods` generates blocking versions from the same code. In
-the examples, ``value`` and ``dictionary`` are blocking stores. A command is *chosen* once Paxos has
-committed it.
+the examples, ``value`` and ``dictionary`` are blocking stores.
 """
 
 from abc import ABC, abstractmethod

@@ -1,8 +1,4 @@
-"""
-Encodes a client's requests in RESP, and decodes the replies into outcomes. Does no I/O.
-
-An outcome is Chosen (committed), Refused (never takes effect) or Unknown (may take effect).
-"""
+"""Encodes a client's requests in RESP, and decodes the replies into outcomes. Does no I/O."""
 
 import json
 from collections.abc import Iterable

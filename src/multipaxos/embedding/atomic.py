@@ -1,5 +1,5 @@
 """
-Runs atomic functions (optimistic transactions) at a server that is embedded in the application.
+Runs atomic functions at a server that is embedded in the application.
 
 The base class supports only asyncio. This subclass adds support for Twisted.
 """

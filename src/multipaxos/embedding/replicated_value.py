@@ -1,9 +1,4 @@
-"""
-``ReplicatedValue``: a server that runs in the application's event loop, with a client interface.
-
-A request's outcome is Chosen (committed), Refused (never takes effect) or Unknown (may take
-effect). The server's driver is the component that performs the protocol's I/O.
-"""
+"""``ReplicatedValue``: a server in the application's event loop, with a client interface."""
 
 import json
 import sys

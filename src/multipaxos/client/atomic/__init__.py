@@ -7,6 +7,9 @@ each of those values, and each absence, to be unchanged, so the attempt could ha
 instant. An attempt that writes nothing is linearized at its read. The servers deduplicate a resent
 commit by its request id. An unknown outcome is raised, and never leads to another attempt.
 
+An object's *origin* is the stored JSON that it was decoded from: see
+:mod:`multipaxos.client.codecs`.
+
 Reading order: ``attempt`` (what a function sees), ``call``, ``requests`` (what is sent), ``runner``
 (read, run, commit), and then ``thread_runner`` and ``async_runner``, which schedule the calls.
 """

@@ -1,5 +1,5 @@
 """
-Runs atomic functions for the asyncio client: optimistic transactions that rerun after a conflict.
+Runs atomic functions for the asyncio client.
 
 Concurrent calls are batched into rounds: one read, an attempt of each call, and one commit.
 """

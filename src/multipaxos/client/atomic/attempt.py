@@ -1,9 +1,9 @@
 """
-One attempt of an atomic function (an optimistic transaction): its read set and buffered writes.
+One attempt of an atomic function: its read set and buffered writes.
 
 Stored JSON may have unknown fields, which the program's classes do not declare, for example because
 a newer version of the program wrote them. A write must preserve these fields. So an attempt tracks
-each object's *origin*: the stored JSON from which the object was decoded.
+each object's origin.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,9 +1,7 @@
 """
-One call of an atomic function (an optimistic transaction), through all its attempts.
+One call of an atomic function, through all its attempts.
 
 A call that keeps conflicting reserves its keys, which briefly makes other callers' commits fail.
-An object's *origin* is the stored JSON that it was decoded from. Origins are tracked so that writes
-preserve fields that the program's classes do not declare.
 """
 
 import pickle

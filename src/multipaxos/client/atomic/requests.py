@@ -1,5 +1,5 @@
 """
-The requests of atomic functions (optimistic transactions): reads, commits and reservations.
+The requests of atomic functions: reads, commits and reservations.
 
 A slow or distant caller could lose every race for a busy key. So a call that keeps conflicting
 reserves the key for one attempt, and the commits of others fail meanwhile. Safety never depends on

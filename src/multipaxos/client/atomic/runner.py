@@ -1,5 +1,5 @@
 """
-Executes the calls of one client's atomic functions (optimistic transactions, ``store.atomic``).
+Executes the calls of one client's atomic functions.
 
 Each round reads a snapshot, runs a batch of calls on it, and commits their writes if the values
 read are unchanged. A call that keeps conflicting first reserves its keys, which briefly makes other

@@ -1,5 +1,5 @@
 """
-Runs atomic functions (optimistic transactions, ``store.atomic``) for the blocking client.
+Runs atomic functions for the blocking client.
 
 Each call repeats a round of reading, running and committing, on its caller's thread. A round is a
 coroutine shared with the asyncio client, which ``run_blocking`` runs without an event loop.

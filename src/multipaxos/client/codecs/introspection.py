@@ -1,8 +1,8 @@
 """
 Traverses and copies the objects that a client stores, so that changes to them can be detected.
 
-A *record* is an object with declared fields: a dataclass, a pydantic model, a msgspec struct or an
-attrs class. Anything but a record, a container or an immutable value is *opaque*, such as a socket.
+A record is a dataclass, a pydantic model, a msgspec struct or an attrs class. Anything but a
+record, a container or an immutable value is *opaque*, such as a socket.
 """
 
 import dataclasses

@@ -1,9 +1,8 @@
 """
-Pairs each object in a decoded value with its *origin*, the stored JSON that it came from.
+Pairs each object in a decoded value with its origin.
 
-This finds the unknown fields: stored fields that the object's class does not declare, and that a
-later write must preserve. An undeclared field that a validator of the class (as in Pydantic) reads
-is *consumed*, not unknown.
+This finds the unknown fields. An undeclared field that a validator of the class (as in Pydantic)
+reads is *consumed*, not unknown.
 
 *stored* is the JSON that was decoded, and *reencoded* is the decoded value's own JSON. Validators
 may rename, normalise and reorder, so where the two differ, we decode variants of the stored JSON to

@@ -1,8 +1,7 @@
 """
-Remembers the origins of the objects that our dict-like client has returned, while they are in use.
+Remembers the origins of the objects that a ``ReplicatedDict`` has returned, while they are in use.
 
-An object's *origin* describes the stored JSON that it was decoded from, including the unknown
-fields, which its class does not declare. A later write of the object puts those fields back.
+A later write of an object puts its unknown fields back.
 """
 
 import gc

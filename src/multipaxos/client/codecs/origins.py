@@ -1,9 +1,7 @@
 """
 Describes an object's *origin*: the stored JSON from which the client's typed dict decoded it.
 
-That JSON may have *unknown fields*, which the object's class does not declare, and which a later
-write must preserve. Here a *tree* is parsed JSON, and a *record* is an object with declared fields,
-such as a dataclass.
+Here a *tree* is parsed JSON.
 """
 
 import json

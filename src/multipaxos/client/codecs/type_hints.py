@@ -1,7 +1,7 @@
 """
 Inspects the type annotations of stored values, for the client's JSON codecs.
 
-A *record* is a class with declared fields, such as a dataclass, a NamedTuple or a TypedDict.
+Here, NamedTuples and TypedDicts are records too.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,9 +1,8 @@
 """
-The JSON codec of a typed ``ReplicatedDict``, a dict that is stored in the cluster.
+The JSON codec of a typed ``ReplicatedDict``.
 
-Encoding checks that each value round-trips. Decoding also finds each object's *origin*: its stored
-JSON, including any fields that its class does not declare. A later write uses the origin to
-preserve those fields.
+Encoding checks that each value round-trips. Decoding also finds each object's origin, which a later
+write uses to preserve the unknown fields.
 """
 
 import sys

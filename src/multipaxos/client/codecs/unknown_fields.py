@@ -1,7 +1,7 @@
 """
 Preserves *unknown fields*: stored JSON fields that the program's classes do not declare.
 
-Each decoded object has an *origin*, which records where it was stored, and its unknown fields. An
+Each decoded object has an origin, which records where it was stored, and its unknown fields. An
 object without an origin is *new*. When a ``ReplicatedDict`` writes a value, these rules apply:
 
 1. An object that was read keeps its own unknown fields, wherever it is written.

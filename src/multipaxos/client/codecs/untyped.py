@@ -1,9 +1,8 @@
 """
-The codec of a ``ReplicatedDict`` (our dict-like client) that declares no type for its values.
+The codec of a ``ReplicatedDict`` that declares no type for its values.
 
 It stores whatever ``json`` can write. It is also the base class of the typed codec. Only that
-subclass tracks *origins*: the stored JSON behind each object, including the unknown fields, which
-the object's class does not declare.
+subclass tracks origins.
 """
 
 import json

@@ -1,11 +1,8 @@
 """
 Records in a file that a cluster's log was replaced, so that clients started later know about it.
 
-When the cluster is restored from a backup, or recovered after losing most of its servers, it
-abandons its chain and starts a new one, the *successor*.
-
-A client that has used the successor must not go back to servers that still have the old chain, even
-if it can reach only those. So it writes the successor's name into a file in its user's state
+A client that has used a successor chain must not go back to servers that still have the old chain,
+even if it can reach only those. So it writes the successor's name into a file in its user's state
 directory. An operator can also put such a file beside the configuration file. Nothing is written
 until the first recovery or restore.
 """

@@ -1,8 +1,6 @@
 """
 Changes the cluster's members or replicated settings, unless the change is unsafe.
 
-A ``Charter`` holds both the members and these settings (``Rules``).
-
 The servers refuse invalid changes when they apply them. But that replicated code cannot know which
 servers answer at the moment: removing one of three servers while another is down would leave a
 cluster that can decide nothing. This module checks for that danger, and retries a change after a
@@ -121,7 +119,7 @@ def to_charter(member_list: MemberList) -> Charter:
     members = tuple(
         charter.Member(
             uid=member.uid,
-            # A member votes if it has an incarnation id (birth). The actual id does not matter.
+            # A member votes if it has an birth. The actual id does not matter.
             birth="known" if member.votes else "",
             peer=member.peer or "",
             client=member.client or "",

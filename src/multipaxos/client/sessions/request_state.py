@@ -1,8 +1,4 @@
-"""
-Tracks what a client knows for certain about one request while it retries the request.
-
-The outcome is Chosen (committed), Refused (never takes effect) or Unknown (may take effect).
-"""
+"""Tracks what a client knows for certain about one request while it retries the request."""
 
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,8 +1,7 @@
 """
 The base class and the common options of the coordination recipes, such as locks and queues.
 
-A recipe is built on a store (a connected client), or on a session, which renews the leases of
-several recipes together.
+A recipe is built on a store, or on a session, which renews the leases of several recipes together.
 
 A recipe's keys are gone one lease after its last user, except for queue items, counters, open
 barriers, periods and a schedule's last run.

@@ -1,1 +1,1 @@
-"""Runs the requests, waits and jobs of recipes (locks, queues, ...) in threads or asyncio."""
+"""Runs the requests, waits and jobs of recipes in threads or asyncio."""

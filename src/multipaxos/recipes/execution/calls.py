@@ -2,8 +2,8 @@
 The I/O of recipes such as locks: all their requests and waits go through a :class:`RecipeCall`.
 
 Recipes are written once, as coroutines, like the client (see
-:mod:`multipaxos.client.transport.backend`). With a blocking store (a connected client) they never
-suspend. So the same code runs in threads, under asyncio and in the simulator.
+:mod:`multipaxos.client.transport.backend`). With a blocking store they never suspend. So the same
+code runs in threads, under asyncio and in the simulator.
 """
 
 import logging

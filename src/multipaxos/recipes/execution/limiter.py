@@ -1,9 +1,9 @@
 """
 A first-come, first-served semaphore for threads or asyncio tasks.
 
-The recipes (locks, queues and so on) use it to limit how many calls of one client send requests, or
-join a wait queue on the servers. The other calls wait locally, which costs nothing. So the number
-of connections, lease renewals and timeouts does not grow with the number of callers.
+The recipes use it to limit how many calls of one client send requests, or join a wait queue on the
+servers. The other calls wait locally, which costs nothing. So the number of connections, lease
+renewals and timeouts does not grow with the number of callers.
 """
 
 import threading

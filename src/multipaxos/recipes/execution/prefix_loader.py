@@ -2,7 +2,6 @@
 Loads all keys with a given prefix, for the client-side cache of an application's settings.
 
 The keys are loaded on demand, or in the background before the application first reads a setting.
-``Value`` is the blocking client of the store.
 """
 # ruff: noqa: SLF001 - a client's session pool is not public
 

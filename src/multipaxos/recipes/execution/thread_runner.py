@@ -1,5 +1,5 @@
 """
-Runs the recipes (distributed locks, queues and so on) in programs that use threads.
+Runs the recipes in programs that use threads.
 
 Recipes are written once, as coroutines. With this runner, they block instead of suspending.
 """

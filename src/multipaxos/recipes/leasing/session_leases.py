@@ -29,7 +29,7 @@ UNATTACHED_MAX = 10
 """With more unattached keys, a session attaches them. A renewal checks this many attached keys."""
 LINKS_PER_SECOND_MAX = 100_000
 """
-More log entries (links) than any cluster commits in a second.
+More links than any cluster commits in a second.
 
 A restore from a backup, or a forced recovery after quorum loss, skips ten times as many log indexes
 for each second, so the jump reveals it.

@@ -30,8 +30,8 @@ async def expire_legacy_lock(
     """
     Time how long *key* keeps the legacy record *value*, and free the lock once it is stale.
 
-    Return the values, as read at a log position (link), whose change the caller must wait for. An
-    empty result means that it can retry at once. *call* sends commands to the servers.
+    Return the values, as read at a link, whose change the caller must wait for. An empty result
+    means that it can retry at once. *call* sends commands to the servers.
     """
     observation_key = f"{key}#timed"  # Holds the timeout, and the record that is being timed.
     timer_key = f"{key}#silence"  # Expires when that timeout has passed.
