@@ -45,7 +45,6 @@ SECTIONS = {
         "keygen": (CLI, "Create or rotate the key that authenticates a cluster's servers."),
         "members": (CLI, "Show the members, or change them."),
         "handover": (CLI, "Make another server the master, without a gap in service."),
-        # The rules are the replicated settings, such as the storage quota.
         "rules": (CLI, "Show the rules that all servers share, or change one."),
         "upgrade": (CLI, "Show how far an upgrade is, or make it final."),
         "migrate": (CLI, "Copy the data of a Redis into a cluster, or back."),

@@ -100,7 +100,7 @@ def header_as_dict(header: BackupHeader) -> Mapping[str, Any]:
     """Return *header* as JSON-compatible data."""
     fields = {name: getattr(header, name) for name in header.__struct_fields__}
     del fields["multipaxos_backup"]  # The version of the file format.
-    # "rules" holds the cluster's shared settings, mixed with the header's optional fields.
+    # In "rules", the rules are mixed with the header's optional fields.
     settings = {name: value for name, value in header.rules.items() if name not in OPTIONAL_FIELDS}
     fields |= {"entries": header.key_count, "rules": settings}
     return {**fields, POSSIBLY_BEHIND: header.is_possibly_behind}

@@ -1,4 +1,4 @@
-"""``multipaxos history``: show the newest entries (links) of the replicated log."""
+"""``multipaxos history``: show the newest links of the chain."""
 
 import json
 import time

@@ -1,8 +1,7 @@
 """
 ``multipaxos members``: show the members, and change them while the cluster runs.
 
-If the configuration is in a deployment folder (a "set-up", made by ``multipaxos setup``), a removed
-member is also removed from that folder.
+If the configuration is in a deployment folder, a removed member is also removed from that folder.
 """
 
 import time

@@ -1,8 +1,4 @@
-"""
-``multipaxos ready``: the startup probe of an application that uses ``multipaxos.join()``.
-
-With ``join()``, the application's replicas form their own cluster, set up by environment variables.
-"""
+"""``multipaxos ready``: the startup probe of an application that uses ``multipaxos.join()``."""
 
 import os
 

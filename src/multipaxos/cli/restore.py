@@ -184,7 +184,7 @@ def _refuse_if_old_cluster_active(config: Config, header: BackupHeader) -> None:
 
 def _refuse_older_users(config: Config, header: BackupHeader) -> None:
     """Refuse to bring back a revoked user: the new chain gets its users from the files."""
-    # The backup's shared settings ("rules") include the version number and digest of the users.
+    # The backup's rules include the version number and digest of the users.
     if config.users_file is None or USERS_NUMBER not in header.rules:
         return
     text, _ = read_text_and_users(config.users_file, "users_file")

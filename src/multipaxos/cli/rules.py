@@ -40,7 +40,7 @@ def rules(targets: TargetServers, change: str | None, words: tuple[str, ...], fo
             number = int(text)
             if name == "machine_version" and not force:
                 _check_versions(targets, number)
-            # The result is the number of the link (log entry) that holds the change.
+            # The result is the number of the link that holds the change.
             link = run_admin_request(
                 targets, lambda client: client.set_rule(name, number, force=force)
             )

@@ -116,7 +116,6 @@ def server(
     options["is_quiet"] |= config.options.quiet and not options["is_verbose"]
     master |= config.options.elect_master
     require_server(config, uid)
-    # Strategies are the protocol's mixins, which --with ("extra") and --without select.
     check_strategies(master=master, without=options["without"], extra=options["extra"])
 
     from multipaxos.runtime.options import ServerOptions

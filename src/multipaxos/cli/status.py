@@ -191,7 +191,6 @@ def describe_releases(responses: StatusResponses) -> str:
 
 def describe_unfinished_upgrade(responses: StatusResponses) -> str:
     """Return a warning if a server has a newer state machine than the chain uses, else ""."""
-    # The chain's version is one of its "rules", the replicated settings.
     answers = successful_statuses(responses)
     statuses = {uid: answer for uid, answer in answers.items() if answer.get("rules")}
     if not statuses:

@@ -2,7 +2,7 @@
 ``multipaxos upgrade``: show the progress of a rolling upgrade, and finalize it.
 
 A release is the software that a server runs. The version is that of the state machine, and is one
-of the cluster's rules (its replicated settings).
+of the cluster's rules.
 """
 
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,7 @@
 """
 ``multipaxos valkey``: run an unmodified Valkey whose acknowledged writes survive a failover.
 
-This process is the keeper: it supervises the Valkey, and stores its writes in the cluster.
+This process is the keeper.
 """
 
 import asyncio

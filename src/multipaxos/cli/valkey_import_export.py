@@ -1,8 +1,8 @@
 """
 ``multipaxos valkey`` with ``--import``, ``--export`` or ``--repair``.
 
-That command normally runs a keeper: a process that supervises a Valkey server, and stores its
-snapshot and write log in a multipaxos cluster. These options work on that stored data instead.
+That command normally runs a keeper. These options work on the keepers' stored snapshot and log
+instead.
 """
 
 from collections.abc import AsyncIterator

@@ -85,7 +85,6 @@ def get(targets: TargetServers, key: str | None, stale: bool, raw: bool) -> None
     keys = () if key is None else (key,)
     if not stale:
         chosen = execute_for_key(targets, key, "GET", *keys, is_read=True)
-        # chosen.link is the number of the link that the result reflects.
         _print(targets, raw, link=chosen.link, key=key, value=chosen.result)
         return
     with connect_for_request(targets, *keys, key=key, is_read=True) as store:

@@ -1,8 +1,8 @@
 """
-The locks and files in the state directory of ``join()``, which makes an application a member.
+The locks and files in the state directory of ``join()``.
 
-Through them, the processes of one application instance (a replica) coordinate with each other and
-with the server that they run in the background.
+Through them, the processes of one replica coordinate with each other and with the server that they
+run in the background.
 
 Each lock covers one byte of a file, and is taken with ``lockf``. It ends with its process, and a
 forked child does not inherit it. But closing any descriptor of the file releases all the locks of a

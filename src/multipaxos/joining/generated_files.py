@@ -1,10 +1,10 @@
 """
 Generates the files of the server that an application starts by calling ``multipaxos.join()``.
 
-All replicas (instances) of the application share a secret, or several during a rotation. Each
-secret yields a cluster key for the traffic between servers, and the private key of a certificate
-authority (CA). So every replica can issue its own certificate, and no password crosses the network.
-Replicas of different releases must derive the same keys, so the derivation must never change.
+All replicas share a secret, or several during a rotation. Each secret yields a cluster key for the
+traffic between servers, and the private key of a certificate authority (CA). So every replica can
+issue its own certificate, and no password crosses the network. Replicas of different releases must
+derive the same keys, so the derivation must never change.
 """
 
 import hmac

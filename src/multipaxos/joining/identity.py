@@ -1,9 +1,8 @@
 """
 Finds this replica's entry on the peer list, and checks that its server may start.
 
-A replica is an instance of an application, which calls ``multipaxos.join`` to form a cluster with
-the other instances. A listed replica runs a voting server, and any other replica is only a client.
-The setting ``me`` names this replica's entry explicitly.
+A listed replica runs a voting server, and any other replica is only a client. The setting ``me``
+names this replica's entry explicitly.
 """
 
 import socket

@@ -1,8 +1,4 @@
-"""
-Parses and resolves the peer list, which has an entry for each voting server.
-
-An application passes this list to ``multipaxos.join``, which runs a server on its machine.
-"""
+"""Parses and resolves the peer list, which has an entry for each voting server."""
 
 import re
 import socket

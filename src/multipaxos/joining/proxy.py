@@ -1,9 +1,8 @@
 """
 Runs the local Redis proxy whose address an application gets from ``redis_url``.
 
-The proxy is a background process. It forwards commands to the cluster that the application's hosts
-have formed by calling ``multipaxos.join``. Database 0 of that cluster holds the Python API's shared
-dicts and locks.
+The proxy is a background process. Database 0 of the cluster holds the Python API's shared dicts and
+locks.
 """
 
 import socket

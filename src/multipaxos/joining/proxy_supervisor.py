@@ -1,5 +1,5 @@
 """
-Keeps our Redis proxy running, which forwards this host's Redis clients to the cluster.
+Keeps this replica's proxy running.
 
 An application that has joined the cluster starts the proxy by asking for its URL, ``redis_url``.
 

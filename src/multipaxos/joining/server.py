@@ -1,9 +1,4 @@
-"""
-Runs the background server of an application instance (replica) that has called ``join``.
-
-With ``multipaxos.join()``, an application's replicas form their own cluster. The server's options
-follow from that call's arguments. An entry is an address on its peer list.
-"""
+"""Runs a replica's background server, with options derived from the arguments of ``join``."""
 
 import socket
 import time

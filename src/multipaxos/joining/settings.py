@@ -1,9 +1,4 @@
-"""
-Validates the arguments of ``join``, and fills in missing values from environment variables.
-
-With ``join``, the replicas (instances) of an application form a cluster. Each replica that has an
-entry on the peer list runs a voting server in the background.
-"""
+"""Validates the arguments of ``join``, and fills in missing values from environment variables."""
 
 import os
 import re

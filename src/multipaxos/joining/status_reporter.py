@@ -2,8 +2,8 @@
 Reports the health of the background server that an application starts with ``multipaxos.join``.
 
 The application reads the status file, and the operator reads the log. The reporter also compares
-the entries of the application's peer list with the charter (the cluster's members and replicated
-settings), and retires, that is stops, a server that is in neither.
+the entries of the application's peer list with the charter, and retires, that is stops, a server
+that is in neither.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,10 +1,9 @@
 """
 The thread that keeps the background server of ``join()`` running, in each application process.
 
-With ``join()``, the instances (replicas) of an application form a cluster. All processes of one
-replica share one server, and coordinate through file locks in its directory. A replica runs a
-server if its address (``settings.me``) is an entry on the peer list. A store is the client object
-that ``join()`` returns, and a fingerprint is a hash of the settings.
+All processes of one replica share one server, and coordinate through file locks in its directory. A
+replica runs a server if its address (``settings.me``) is an entry on the peer list. A fingerprint
+is a hash of the settings.
 
 The application may fork at any moment. So the thread imports nothing, and takes no lock that a
 child would inherit.

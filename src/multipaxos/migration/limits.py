@@ -1,8 +1,4 @@
-"""
-What the target of a data migration between Redis and multipaxos can hold: which keys and sizes.
-
-A "cluster" is a multipaxos cluster, never a Redis Cluster.
-"""
+"""What the target of a migration between Redis and multipaxos can hold: which keys and sizes."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -252,7 +252,7 @@ class StoreClient:
 
     def _open_preferring_master(self) -> None:
         """
-        Connect to the master (the leader), which answers fastest.
+        Connect to the master, which answers fastest.
 
         If no master is found, use the first server.
         """

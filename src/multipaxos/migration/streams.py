@@ -1,7 +1,6 @@
 """
-Splits a Redis stream into *chunks*, so that it can be copied from a source server to a target.
+Splits a Redis stream into chunks, so that it can be copied from a source server to a target.
 
-A chunk is a portion of a key's value that is read, written and compared as a unit; see ``chunks``.
 A stream has chunks for its entries, last id, consumer groups, consumers and pending entries.
 """
 

@@ -1,8 +1,7 @@
 """
-Reads the section ``multipaxos`` of the configuration of Patroni, PostgreSQL's failover manager.
+Reads the section ``multipaxos`` of Patroni's configuration.
 
-The section says how Patroni connects to its distributed configuration store (DCS), and whether it
-embeds one of that store's servers.
+The section says how Patroni connects to its DCS, and whether it embeds one of that store's servers.
 """
 
 import os

@@ -1,5 +1,5 @@
 """
-The connection from Patroni, PostgreSQL's failover manager, to the multipaxos servers.
+The connection from Patroni to the multipaxos servers.
 
 Calls run one at a time. They time out early enough for a PostgreSQL primary to demote itself before
 its leader key expires, which happens ``ttl`` seconds (a setting of Patroni) after the last renewal.

@@ -1,8 +1,7 @@
 """
 Logs a warning, with repair advice, when the multipaxos cluster tolerates no further failure.
 
-This runs as a thread in Patroni, PostgreSQL's failover manager, which uses the cluster as its
-distributed configuration store (DCS).
+This runs as a thread in Patroni.
 """
 
 import logging

@@ -1,8 +1,7 @@
 """
-The distributed configuration store (DCS) for Patroni, PostgreSQL's failover manager.
+The distributed configuration store (DCS) for Patroni.
 
-Patroni's ``AbstractDCS`` documents each method. A ``Value`` is a multipaxos client, and a
-``Version`` is a key's value with the version stamp that a conditional write checks.
+Patroni's ``AbstractDCS`` documents each method.
 
 A timeout, a refusal and an unknown outcome are all failures. Loading the cluster, and acquiring or
 renewing the leader key, then raise DCSError: False would claim that somebody else leads, and

@@ -1,8 +1,7 @@
 """
 Lets commands find a cluster through the environment variables of ``multipaxos.join()``.
 
-An application calls ``join()`` to start a replica on its own host. The variables also work where
-no application has run yet, so that there is no configuration file.
+The variables also work where no application has run yet, so that there is no configuration file.
 """
 
 import os

@@ -2,7 +2,7 @@
 Finds out whether servers still run, without logging in to them.
 
 A member that receives a message addressed to another server replies with a removal notice. The
-notice has its chain id, the members' incarnation ids (``births``), and whether it lacks a majority.
+notice has its chain id, the members' births, and whether it lacks a majority.
 """
 
 import select

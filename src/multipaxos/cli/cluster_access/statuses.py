@@ -54,7 +54,7 @@ def release_of(status: Mapping[str, Any]) -> str:
 def voters_and_quorums(statuses: Iterable[Mapping[str, Any]]) -> tuple[list[str], Quorums]:
     """Return the voters and their quorums, according to the newest of these *statuses*."""
     newest = newest_status(statuses)
-    # Rules are the replicated settings. Only their quorum sizes matter here.
+    # Of the rules, only the quorum sizes matter here.
     if not newest.get("members"):
         voters = sorted({*newest["peers"], newest["uid"]})
         return voters, quorums_of(voters, Rules(sessions_max=1))

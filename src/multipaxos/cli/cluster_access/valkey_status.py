@@ -1,9 +1,7 @@
 """
 Describes the Valkey data sets in a cluster, for the commands ``status`` and ``inspect``.
 
-A keeper (``multipaxos valkey``) runs a Valkey server. The primary keeper stores a snapshot and the
-replication log in the cluster's keys. The log head is the key that records their sizes and the
-current primary.
+The log head is the key that records their sizes and the current primary.
 """
 
 import time

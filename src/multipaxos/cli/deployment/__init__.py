@@ -1,10 +1,12 @@
 """
 ``multipaxos setup`` and ``multipaxos install``.
 
-A deployment folder ("set-up" in the manual) holds all files of a cluster. The operator edits the
-source files at its top level. ``setup`` generates a subfolder for each host from them, and
-``install`` copies the subfolders to the hosts. A server restarts if certain files change, so the
-same source files must always generate the same bytes.
+A deployment folder ("set-up" in the manual and in messages) holds all files of a cluster. The
+operator edits the source files at its top level. ``setup`` generates a subfolder for each host from
+them, and ``install`` copies the subfolders to the hosts. A server restarts if certain files change,
+so the same source files must always generate the same bytes. A host runs a server or one of the
+"proxies": the Redis proxy, a keeper with its Valkey, or a forwarder, which only passes clients on
+to the primary Valkey.
 
 Read the files in this order:
 

@@ -1,8 +1,4 @@
-"""
-The safety and health checks that ``multipaxos install`` runs before and after it changes a host.
-
-Messages call the deployment folder, from which it installs, the "set-up".
-"""
+"""The checks that ``multipaxos install`` runs before and after it changes a host."""
 
 import re
 import time
@@ -73,7 +69,7 @@ def check_release(wheel: str, responses: StatusResponses) -> bool:
         return False
     major, minor = map(int, release.groups())
     wheel_version = MACHINE_VERSIONS.get((major, minor))
-    # "rules" are the replicated settings, and "state" is the kind of state machine.
+    # "state" is the kind of state machine.
     statuses = [status for status in successful_statuses(responses).values() if status.get("rules")]
     if not (wheel_version and statuses):
         return False

@@ -1,8 +1,4 @@
-"""
-Edits ``cluster.toml``, keeping the operator's comments and layout.
-
-``multipaxos setup`` generates the servers' files from the operator's folder (the "set-up").
-"""
+"""Edits ``cluster.toml``, keeping the operator's comments and layout."""
 
 import tomllib
 from collections.abc import Mapping

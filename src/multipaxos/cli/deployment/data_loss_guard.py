@@ -2,9 +2,9 @@
 Keeps ``multipaxos install`` from replacing an existing cluster with an empty one.
 
 A cluster keeps its *origin*, the first part of its chain id, through every restore from a backup
-and every forced recovery after quorum loss. Servers that all start without data bootstrap a cluster
-with a new origin, and look healthy. This happens after a failed restore, so the deployment folder
-("set-up" in messages) records the origin.
+and every forced recovery. Servers that all start without data bootstrap a cluster with a new
+origin, and look healthy. This happens after a failed restore, so the deployment folder records the
+origin.
 """
 
 from multipaxos.chain.successor_chains import origin_of

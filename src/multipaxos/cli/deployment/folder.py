@@ -3,12 +3,6 @@ The deployment folder, which ``multipaxos setup`` creates and ``multipaxos insta
 
 It holds the operator's source files, and the files for each host that are generated from them. The
 source files are those at its top level, those in ``clients``, and each server's certificate.
-
-A host runs a server, our Redis proxy, or a Valkey whose data the cluster stores. The list of
-``proxies`` includes the Valkeys.
-
-A restore from backup, or a forced recovery after quorum loss, starts a successor chain. The origin
-is the first part of a chain id, which a chain shares with all its successors.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Sends a deployment folder ("set-up") to its hosts for ``multipaxos install``: ssh or kubectl."""
+"""Sends a deployment folder to its hosts for ``multipaxos install``: ssh or kubectl."""
 
 import io
 import json

@@ -1,9 +1,4 @@
-"""
-``multipaxos install``: bring a cluster's hosts up to date with its deployment folder ("set-up").
-
-"Proxies" here are our Redis proxies, and also the keepers: sidecar processes that each run a Valkey
-and store its data in the cluster.
-"""
+"""``multipaxos install``: bring a cluster's hosts up to date with its deployment folder."""
 
 import time
 from collections.abc import Sequence

@@ -1,9 +1,4 @@
-"""
-Reads and edits ``proxies.toml``, where ``multipaxos setup`` lists the hosts that serve clients.
-
-Each host runs our Redis proxy, or a Valkey that is replicated through the cluster, or a forwarder,
-which only passes clients on to the primary Valkey.
-"""
+"""Reads and edits ``proxies.toml``, in which ``setup`` lists the hosts that serve clients."""
 
 import re
 import tomllib

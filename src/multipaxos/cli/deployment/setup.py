@@ -1,9 +1,4 @@
-"""
-``multipaxos setup``: create or change the deployment folder ("set-up") of a secured cluster.
-
-Besides servers, the folder lists "proxies": hosts that run our Redis proxy, a Valkey whose data the
-cluster stores, or a forwarder to the primary Valkey.
-"""
+"""``multipaxos setup``: create or change the deployment folder of a secured cluster."""
 
 import os
 from collections.abc import Mapping, Sequence

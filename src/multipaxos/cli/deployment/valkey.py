@@ -1,8 +1,7 @@
 """
-Generates the files of the hosts that run ``multipaxos valkey``, for a deployment folder ("set-up").
+Generates the files of the hosts that run ``multipaxos valkey``, for a deployment folder.
 
-Such a host runs a Valkey that stores its writes in the Paxos cluster, or only forwards clients to
-the primary Valkey. These hosts are listed in ``proxies.toml``, together with our Redis proxies.
+These hosts are listed in ``proxies.toml``, together with the Redis proxies.
 """
 
 import os

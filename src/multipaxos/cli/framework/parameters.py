@@ -257,7 +257,6 @@ storage_option = option(
     help="The format of the state on disk. Default: the one that it has, and log for a new "
     "server. Naming log converts the others.",
 )
-# A "register" is a state machine with one value that clients can address without a key.
 state_option = machine_option(
     default="register",
     help="What the servers replicate: register, dictionary (where every command needs a key), "
@@ -284,7 +283,7 @@ config_or_join_option = _config_option(
 )
 json_option = option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
 quiet_option = option("--quiet", "is_quiet", is_flag=True, help="Do not print the traffic.")
-# Strategies are the protocol's optional features. Syncs are the periodic catch-up requests.
+# Syncs are the periodic catch-up requests.
 verbose_option = option(
     "--verbose",
     "is_verbose",

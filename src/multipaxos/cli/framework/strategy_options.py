@@ -1,10 +1,4 @@
-"""
-``--with``, ``--without`` and ``--plain``: choose the strategies of the servers.
-
-A strategy is a mixin that adds one feature to the protocol. ``NON_TEXTBOOK_GROUP`` is the name of
-the group that ``--plain`` leaves out: optimizations, leadership transfer, forced recovery after
-quorum loss, upgrades, and the check that the servers' states have not diverged.
-"""
+"""``--with``, ``--without`` and ``--plain``: choose the strategies of the servers."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
