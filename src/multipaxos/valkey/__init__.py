@@ -4,7 +4,9 @@
 The process that runs beside a Valkey is its *keeper*. One keeper is the *primary*. It poses as its
 Valkey's replica, and appends the replication stream to a log in the cluster. The other keepers are
 *standbys*. Each poses as its Valkey's primary, and feeds it that log. The time during which one
-keeper is the primary is a *term*.
+keeper is the primary is a *term*. The *head* is the record in the cluster that names the primary,
+and lists the chunks of the snapshot (``parts``) and of the log (``pieces``). An *offset* is a
+position in the replication stream.
 
 Reading order:
 

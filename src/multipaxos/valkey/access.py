@@ -1,9 +1,8 @@
 """
 Checks the access restrictions in ``valkey.conf``: ``bind``, ``port`` and TLS.
 
-Valkey cannot enforce them, because clients connect to its keeper (the sidecar process). The keeper
-never silently ignores a restriction. It enforces it, or refuses the file, or warns if clients still
-need a password.
+Valkey cannot enforce them, because clients connect to its keeper. The keeper never silently ignores
+a restriction. It enforces it, or refuses the file, or warns if clients still need a password.
 
 Only the users in the file are checked, and not those of a later ``ACL SETUSER``.
 """

@@ -1,4 +1,4 @@
-"""Starts, monitors and kills a Valkey process, for its keeper (the sidecar that replicates it)."""
+"""Starts, monitors and kills a Valkey process, for its keeper."""
 
 import asyncio
 import ctypes

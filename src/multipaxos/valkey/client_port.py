@@ -1,5 +1,5 @@
 """
-The port at which a keeper (Valkey's sidecar) accepts clients, and forwards them to the primary.
+The port at which a keeper accepts clients, and forwards them to the primary.
 
 Each client gets its own upstream connection. The primary keeper connects to its Valkey, and the
 output gate holds the replies until the writes are durable. Any other keeper connects to the

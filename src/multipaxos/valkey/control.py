@@ -1,5 +1,5 @@
 """
-The commands with which a keeper (the sidecar process) controls its Valkey.
+The commands with which a keeper controls its Valkey.
 
 On a standby, the keeper acts as Valkey's primary and feeds it the replicated log. After a
 promotion, the keeper acts as Valkey's replica and receives its writes.

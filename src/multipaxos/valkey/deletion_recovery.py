@@ -1,16 +1,13 @@
 """
 Saves a Valkey's data when somebody has deleted its snapshot and log from the cluster.
 
-The running Valkeys then have the last copies. Each keeper (Valkey's sidecar) saves its copy to a
-file, and stops serving. A deletion notice in the cluster names the newest file, and prevents other
-keepers from starting with empty data. If the notice is deleted too, each keeper writes it again
-from its files, even after a restart.
+The running Valkeys then have the last copies. Each keeper saves its copy to a file, and stops
+serving. A deletion notice in the cluster names the newest file, and prevents other keepers from
+starting with empty data. If the notice is deleted too, each keeper writes it again from its files,
+even after a restart.
 
 The operator imports that file. No keeper does so by itself, because it cannot tell whether a later
 primary has had more writes.
-
-The head is the cluster's record that lists the chunks of the snapshot (``parts``) and of the log
-(``pieces``). An offset is a position in Valkey's replication stream.
 """
 
 import asyncio

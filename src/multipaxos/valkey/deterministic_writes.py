@@ -9,8 +9,8 @@ Valkey replicates most writes as they were typed. That goes wrong in two ways:
   treats it as live. That changes what ``SORT`` reads, what ``COPY`` copies, and what a command
   with several fields does.
 
-So the keeper (Valkey's sidecar) wraps such a command in a script, whose effects Valkey replicates
-in one transaction. The script returns the command's own reply, and has the client's permissions.
+So the keeper wraps such a command in a script, whose effects Valkey replicates in one transaction.
+The script returns the command's own reply, and has the client's permissions.
 
 In a transaction, the script must be refused as early as the command would be, when it is queued.
 Otherwise the rest of the transaction would run without it.

@@ -1,4 +1,4 @@
-"""The errors of a keeper, the sidecar that stores a Valkey's replication log in the cluster."""
+"""The errors of a keeper."""
 
 from multipaxos.errors import MultipaxosError
 

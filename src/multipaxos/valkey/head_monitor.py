@@ -1,11 +1,10 @@
 """
 Polls the head record of a Valkey's stored log, to detect a failed primary, a restore or a deletion.
 
-The log is the Valkey's replication stream, kept in our cluster. The primary rewrites the head with
-each append and heartbeat. A single reading proves little. In a test copy of a cluster, the head
-names the production primary. It is missing both before the first start and after a deletion. A
-restore from a backup, or a forced recovery after quorum loss, also changes the head, but begins a
-new chain. So only changes *within one chain* are evidence.
+The primary rewrites the head with each append and heartbeat. A single reading proves little. In a
+test copy of a cluster, the head names the production primary. It is missing both before the first
+start and after a deletion. A restore from a backup, or a forced recovery after quorum loss, also
+changes the head, but begins a new chain. So only changes *within one chain* are evidence.
 """
 
 import asyncio

@@ -1,8 +1,4 @@
-"""
-Imports, exports and repairs the snapshot and log that hold a Valkey's data in the cluster.
-
-The log is normally written by a keeper, our sidecar process beside each Valkey server.
-"""
+"""Imports, exports and repairs the snapshot and log that hold a Valkey's data in the cluster."""
 
 import asyncio
 import re

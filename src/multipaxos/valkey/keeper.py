@@ -1,9 +1,8 @@
 """
-The main loop of a keeper, the sidecar that replicates a Valkey through a log in our Paxos cluster.
+The main loop of a keeper.
 
 It starts a Valkey, follows the log as a standby, and may become the primary for one term. After any
-failure it starts again with a new Valkey. The log's head record names the primary, and lists the
-chunks of the snapshot (``parts``).
+failure it starts again with a new Valkey.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """
-Tracks the user of a client connection that our sidecar process forwards to its Valkey server.
+Tracks the user of a client connection that a keeper forwards to its Valkey server.
 
 The module ``request_filter`` needs the user to decide whether it may wrap a command in a Lua
-script. Valkey itself enforces the ACLs. The sidecar does not parse replies, so it expects the reply
+script. Valkey itself enforces the ACLs. The keeper does not parse replies, so it expects the reply
 to a login in Valkey's next output.
 
 So the tracker can follow a login that had no effect: in a transaction, after ``CLIENT REPLY OFF``,

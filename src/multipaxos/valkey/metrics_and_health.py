@@ -1,9 +1,4 @@
-"""
-The metrics and the health checks that a keeper serves over HTTP.
-
-A keeper is Valkey's sidecar. It stores Valkey's snapshot and log of writes as keys in a multipaxos
-cluster, within that cluster's storage quota.
-"""
+"""The metrics and the health checks that a keeper serves over HTTP."""
 
 import time
 from collections.abc import Iterator

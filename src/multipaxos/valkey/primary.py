@@ -1,8 +1,8 @@
 """
 The primary: holds back Valkey's output to clients until the writes that it reflects are durable.
 
-The keeper (Valkey's sidecar) appends Valkey's replication stream to a log in the Paxos cluster.
-This is why no client sees a write that is later lost:
+The keeper appends Valkey's replication stream to a log in the Paxos cluster. This is why no client
+sees a write that is later lost:
 
 1. The keeper takes the held bytes, and *then* asks Valkey for its replication offset. Valkey
    answers between two commands, so whatever those bytes show was written before that offset.

@@ -1,9 +1,4 @@
-"""
-The process of a keeper: its sockets, signals, logging, and reports to systemd.
-
-A keeper is a sidecar that runs a Valkey server, and stores its writes in the Paxos cluster
-(``StoredLog``). One keeper's Valkey is the primary, and the others are standbys.
-"""
+"""The process of a keeper: its sockets, signals, logging, and reports to systemd."""
 
 import asyncio
 import gc

@@ -1,8 +1,7 @@
 """
 Makes Valkey refuse writes before the cluster that stores its log runs out of space.
 
-A write that Valkey has applied can no longer be refused. So its keeper (the sidecar process) acts
-early, in two steps.
+A write that Valkey has applied can no longer be refused. So its keeper acts early, in two steps.
 
 1. Valkey refuses *growth* while there is still space for deletions, and for one more snapshot. The
    cluster has a reserve beyond its quota, and keys with a TTL may use half of it. Valkey lets a

@@ -3,8 +3,6 @@ Turns a stored snapshot and its log into one RDB file, and finds the writes that
 
 Valkey only counts such writes. So the log is fed in batches, and if the count grows, a second
 Valkey gets those batches write by write.
-
-The snapshot and the log are in the Paxos cluster, where Valkey's sidecar (the keeper) stored them.
 """
 
 import re

@@ -1,9 +1,6 @@
 """
 Parses a Valkey client's commands, and refuses those that would disrupt replication.
 
-It runs in the keeper (``multipaxos valkey``), a sidecar that forwards the clients' traffic and
-copies Valkey's replication stream into a Paxos cluster.
-
 Requests are forwarded as they arrive, however large they are. To refuse a command, its name is
 replaced by the reason. Valkey then answers in the right order that it knows no such command, quotes
 the reason, and aborts a transaction. In the same way, ``EVAL`` and a script replace the name of a

@@ -1,8 +1,5 @@
 """
-The RDB files in which a keeper (Valkey's sidecar) saves data that the cluster may have lost.
-
-The keeper stores Valkey's data in keys of a Paxos cluster: a snapshot in chunks, a log of the later
-writes, and a head record (``LogHead``) that describes both.
+The RDB files in which a keeper saves data that the cluster may have lost.
 
 Each RDB file that may be the last copy has a metadata file beside it. The metadata outlives the
 keeper and the keys in the cluster, and is deleted once the cluster has the data again.

@@ -1,8 +1,4 @@
-"""
-Builds Valkey's configuration from the user's file and what its keeper needs.
-
-The keeper is our sidecar process, which runs Valkey and replicates its writes through the cluster.
-"""
+"""Builds Valkey's configuration from the user's file and what its keeper needs."""
 
 import hashlib
 import os

@@ -3,8 +3,8 @@ Compacts a Valkey's log in the cluster into snapshots, so that the data stays sm
 
 A snapshot is due when the log is long, when its replay would be slow, when a standby has failed to
 load the data, and when somebody has deleted a chunk. It replaces the log only after a second Valkey
-has loaded it. The head record lists the snapshot's chunks as ``parts``, and the log's chunks as
-``pieces``. Their cost is the bytes that they take of the cluster's storage quota.
+has loaded it. The cost of the snapshot and the log is the bytes that they take of the cluster's
+storage quota.
 """
 
 import asyncio

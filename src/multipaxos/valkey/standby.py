@@ -1,5 +1,5 @@
 """
-The standby role of a keeper (Valkey's sidecar): applies the replicated log to its Valkey.
+The standby role of a keeper: applies the replicated log to its Valkey.
 
 The standby polls the log's head record, which says how much of the log is committed. It takes over
 when the primary stops updating that record.

@@ -3,8 +3,7 @@ The keys that hold one Valkey in the cluster, under ``valkey/NAME/``.
 
 The data is a *snapshot*, which is an RDB file, and the *log*, which is Valkey's replication stream
 since then. Both are split into numbered chunks. The *head* record says which chunks are committed.
-An *offset* is a position in the replication stream, in bytes. The keys are written by keepers (the
-Valkeys' sidecars), of which one is the primary in each term.
+An *offset* is a position in the replication stream, in bytes.
 
 Only ``head``, ``snapshot/N`` and ``log/N`` hold data. To reconstruct it, load the snapshot's
 committed chunks as one RDB file, and apply the log from the snapshot's offset on.

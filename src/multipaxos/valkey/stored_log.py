@@ -1,8 +1,7 @@
 """
-Reads and writes a Valkey's log and snapshot in the cluster, for its keeper (the sidecar process).
+Reads and writes a Valkey's log and snapshot in the cluster, for its keeper.
 
-The log is the Valkey's replication stream. The head record lists the log's chunks as ``pieces``,
-and the snapshot's chunks as ``parts``; ``live`` is the range of chunk numbers in use.
+In the head's lists of chunks, ``live`` is the range of chunk numbers in use.
 
 Every write is a transaction that replaces the head, on condition that the head is still what this
 keeper last wrote. That one rule gives the log its order, ends a term when another begins, and makes

@@ -1,10 +1,9 @@
 """
 A term: the writes of one primary Valkey to its log in our Paxos cluster, and its lease for reads.
 
-Each write is a compare-and-swap on the head record, which lists the log's chunks as ``pieces`` and
-the snapshot's chunks as ``parts``. Each list is a range of chunk numbers: obsolete from ``oldest``,
-committed from ``first``, and uncommitted from ``end`` up to ``staged``. The writer is Valkey's
-sidecar process, the keeper.
+Each write is a compare-and-swap on the head record. Each of its two lists is a range of chunk
+numbers: obsolete from ``oldest``, committed from ``first``, and uncommitted from ``end`` up to
+``staged``.
 
 Why the lease is safe: a standby ends a term only after it has seen the same head for
 FAILOVER_SECONDS, or a head in which the primary has resigned. It cannot have seen a head before the
