@@ -1,12 +1,12 @@
 """
 A simulated clock, network and disk, and a whole cluster that runs on them in one process.
 
-*Virtual time* is the simulator's global time, as opposed to a server's drifting clock. A server's
-*incarnation* lasts until it loses its disk, however often it restarts. Codes such as I12 name the
-invariants in ``invariants/names.py``.
+*Virtual time* is the simulator's global time, as opposed to a server's drifting clock. A *run* is
+one simulation, which its plan and its seed determine, and a *campaign* is a large batch of runs.
+The fault levels rise from "none" through "calm" and "rough" to "cruel". A *stall* is a pause of a
+server in the middle of an event. A cluster that is ``founded`` starts out bootstrapped.
 
-The simulator runs the same protocol classes as a real server. It also uses the same *driver*, the
-object that performs the protocol's effects: it saves, sends and sets timers.
+The simulator runs the same protocol classes and the same driver as a real server.
 
 Reading order:
 

@@ -1,9 +1,4 @@
-"""
-Virtual time, and the drifting clocks of simulated servers.
-
-Virtual time is the simulator's global time, and does not drift. A *stall* is a pause of a server in
-the middle of handling an event.
-"""
+"""Virtual time, and the drifting clocks of simulated servers."""
 
 import itertools
 import math

@@ -1,8 +1,8 @@
 """
 A whole cluster in one process, with a simulated network and disks, driven by one seed.
 
-Each server has a ``replica`` (the protocol's state), a ``driver`` that performs its I/O and is None
-while the server is down, and a ``gate`` that queues its events while it is paused.
+Each server has a ``replica``, a ``driver`` that is None while the server is down, and a ``gate``
+that queues its events while it is paused.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -262,7 +262,6 @@ class SimulatedCluster(Processes):
         """
         snapshot = state.snapshot
         first_link = first_link_after(state.instance, self._wall_microseconds())
-        # The charter is the replicated record of the members and the settings ("rules").
         assert snapshot.charter is not None, "a backup holds the chain's rules"
         replicated_settings = snapshot.charter.rules
         value = self.machine.upgraded_from(replicated_settings.machine_version, snapshot.value)

@@ -1,8 +1,7 @@
 """
 The plan of a random simulation run: every input of the run, and a command line that repeats it.
 
-A *strategy* is a mixin that adds one feature to the servers' protocol. The *operator* is a
-simulated administrator, who carries out one procedure, or *step*, at a time.
+The *operator* is a simulated administrator, who carries out one procedure, or *step*, at a time.
 """
 
 import re
@@ -107,9 +106,9 @@ class RunPlan:
     master: bool = False
     """Whether the servers elect a master."""
     without: tuple[str, ...] = ()
-    """The names of the protocol features (strategies) to remove from the servers' default set."""
+    """The names of the strategies to remove from the servers' default set."""
     extra: tuple[str, ...] = ()
-    """The names of the protocol features (strategies) to add to the servers' default set."""
+    """The names of the strategies to add to the servers' default set."""
     state: str = Register.kind
     """The name of the state machine. The default is a single register."""
     sessions: int | None = None
@@ -216,7 +215,7 @@ class RunPlan:
     @property
     def strategies(self) -> tuple[str, ...]:
         """
-        The names of the servers' protocol features (strategies).
+        The names of the servers' strategies.
 
         Raises UnknownStrategyError if the plan names a feature that does not exist.
         """

@@ -3,12 +3,7 @@ A whole simulation run from one seed: a phase with faults, then a phase in which
 
 In the first phase (the *safety phase*), the invariants must hold whatever happens. In the second
 (the *liveness phase*), at least a majority of the servers works again, and every pending request
-must be answered (invariant I12 in ``invariants/names.py``). At the end, what the clients saw
-must be linearizable (I11).
-
-The swarm configuration, seeded by ``plan.variety``, gives a run unusual conditions such as tight
-limits. A run starts with empty disks, unless the plan says that the cluster is already bootstrapped
-(``founded``) or was created by an older release (``inherited``).
+must be answered (invariant I12). At the end, what the clients saw must be linearizable (I11).
 """
 
 from collections import Counter
@@ -185,7 +180,7 @@ class RandomRun:
         self.faults: tuple[Fault, ...] = plan.fault_schedule()
         self.requests: tuple[Request, ...] = plan.request_schedule()
         swarm = self.swarm = plan.swarm
-        # Build the class from the plan's protocol mixins (strategies) and its deliberate bug.
+        # Build the class from the plan's strategies and its deliberate bug.
         replica_class = replica_class or compose_with(plan.strategies, plan.bug)
         self.cluster = SimulatedCluster(
             plan.uids,
@@ -201,7 +196,7 @@ class RandomRun:
             founded=plan.founded or plan.inherited,
             inherited=plan.inherited,
             first_version=plan.first_version,  # Of the state machine.
-            founders=plan.founders,  # The initial members.
+            founders=plan.founders,
             weather=self.fault_plan.network,
             rates=random_clock_rates(plan.seed, plan.uids, plan.clock_error),
             traced=plan.traced,

@@ -30,7 +30,6 @@ class RareState(StrEnum):
     ABANDONED_ROUND_WON = "a proposer gives a round up, and hears that it was accepted by a quorum"
     QUORUM_AFTER_CRASH = "a proposer hears after a crash that it was accepted by a quorum before"
     LEASE_ENDED_MID_PROPOSAL = "a lease ends while its master's link is in flight"
-    # A bid is a server's proposal to become master.
     PREEMPTED_BY_NEW_MASTER = "a link in flight gives way to another server's bid"
     FORGOTTEN_REQUEST = "a request comes back after its client was forgotten"
     NEWER_SNAPSHOT = "a newer snapshot comes between the parts of one"

@@ -5,15 +5,6 @@ A campaign executes the same runs and gives the same totals with any number of p
 executed in batches, called *generations*. Each run depends only on the campaign's seed, the run's
 number, and the results of earlier generations.
 
-Each run is described by a ``RunPlan``. These of its fields are set here, among others:
-
-- ``without`` and ``extra``: the disabled and added strategies (mixins with one protocol feature).
-- ``variety``: the seed for swarm testing, which randomizes settings and limits.
-- ``focus``: the fault profile, a set of faults that target one part of the protocol.
-- ``founded``: whether the cluster starts out bootstrapped.
-- ``inherited``: whether an older release created the cluster.
-- ``operations``: whether a simulated operator follows the manual's procedures.
-
 The strings passed to ``RandomSource`` only seed the choices. Changing them would change the runs.
 """
 

@@ -1,5 +1,5 @@
 """
-Runs a campaign (many simulated runs) on a Dask cluster, to use more than one machine.
+Runs a campaign on a Dask cluster, to use more than one machine.
 
 Dask is an optional dependency, installed with the extra ``campaign``. Only this module imports
 it, and only when a campaign is to run on Dask.

@@ -1,5 +1,5 @@
 """
-Steers a campaign (many simulated runs) toward runs like those that reached a rare state.
+Steers a campaign toward runs like those that reached a rare state.
 
 Half of the runs are purely random. Each of the others imitates an earlier run that reached one of
 the rarest states. It copies most of that run's plan, such as the number of servers, the limits and

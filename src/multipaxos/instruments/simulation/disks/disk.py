@@ -4,8 +4,6 @@ A simulated disk that keeps what was synced, and may lose or tear what was not.
 A write goes to the page cache, and a sync moves it to the disk sector by sector. The cache survives
 a process crash. After a power failure the disk may hold none, all or some of the unsynced sectors;
 the last case is a torn write.
-
-An ``Outbox`` holds all effects of one event of a server: what it saves, and what it then sends.
 """
 
 from collections import deque
@@ -241,9 +239,8 @@ class SimulatedDisk:
         before = self.state
         self.state = save.state
         if before and before.birth != save.state.birth and before.founding == save.state.founding:
-            # The incarnation id (``birth``) has changed within the same cluster (``founding``). The
-            # server has dropped its Paxos promises and acceptances, and rejoins as if it had lost
-            # its disk.
+            # The birth has changed within the same cluster (``founding``). The server has dropped
+            # its Paxos promises and acceptances, and rejoins as if it had lost its disk.
             self.life += 1
         self.history.extend(save.decided)
         self.saves += 1

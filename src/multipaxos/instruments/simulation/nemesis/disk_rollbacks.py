@@ -1,9 +1,7 @@
 """
 Rolls simulated disks back to old images, whether or not the other servers are able to notice.
 
-After a rollback, a server has forgotten some of its Paxos votes. A state's ``birth`` is the
-server's incarnation id, which changes when it loses its disk. Its ``early_votes`` are pipelined
-votes on links after the current link (``instance``).
+After a rollback, a server has forgotten some of its Paxos votes.
 """
 
 from collections import Counter
@@ -20,7 +18,7 @@ class _LostVotes:
     """
     The votes that a disk may have lost in a *rollback* to an old copy.
 
-    *links* holds the numbers of the log entries on which those votes were cast.
+    *links* holds the numbers of the links on which those votes were cast.
     """
 
     rollback: Rollback

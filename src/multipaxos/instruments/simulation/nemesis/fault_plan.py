@@ -3,9 +3,6 @@ The fault probabilities of a simulation run, generated from its seed and printed
 
 Each run gets a random subset of the fault kinds, each with its own probability. Varying the kinds
 from run to run finds more bugs than putting all kinds into one run.
-
-In a ``NetworkModel``, ``law`` is the delay distribution, ``detour`` is the probability of an extra
-delay, and ``hindrances`` overrides the probabilities for some message types.
 """
 
 from collections.abc import Mapping

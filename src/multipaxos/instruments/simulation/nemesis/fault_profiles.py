@@ -10,7 +10,7 @@ and limits that matter to its part of the protocol, and adds no check of its own
 
 A *trigger* is a protocol event that can set off a fault. For example, a server proposes itself as
 master (BIDS), starts to honour another server's lease (RESPECTS), or forwards a request
-(HANDS_OVER). A *strategy* is a mixin that adds one feature to the servers' protocol.
+(HANDS_OVER).
 
 The strings passed to ``RandomSource`` only seed the choices. Changing them would change the runs.
 """
@@ -46,13 +46,13 @@ class FaultProfile:
     """Overrides for size limits of all servers, by the name of the limit's class attribute."""
     strategies: tuple[str, ...] = ()
     """
-    The names of the strategies (server mixins) that implement the part of the protocol under test.
-    Normally every server has them all. In some runs, one server lacks one of them.
+    The names of the strategies that implement the part of the protocol under test. Normally every
+    server has them all. In some runs, one server lacks one of them.
     """
     competing_strategies: tuple[str, ...] = ()
     """
-    The names of server mixins that would take work away from the part of the protocol under test.
-    Most servers therefore run without these mixins.
+    The names of strategies that would take work away from the part of the protocol under test. Most
+    servers therefore run without these strategies.
     """
     extra_keys: int = 0
     """The number of extra keys in the replicated dictionary. Every write changes all of them."""

@@ -1,9 +1,4 @@
-"""
-Computes which simulated servers can form a quorum, so that faults leave the cluster able to decide.
-
-The membership is stored in the chain as a ``Charter``, whose ``since`` is the link that last
-changed it. It lists each member's incarnation id (``birth``), which is lost with the disk.
-"""
+"""Computes which servers can form a quorum, so that faults leave the cluster able to decide."""
 
 from collections.abc import Collection, Iterator
 from random import Random

@@ -25,7 +25,7 @@ class SimulatedApplyThread:
     Simulates the background thread in which a server applies slow log entries.
 
     It implements :class:`~multipaxos.chain.evaluation.BackgroundApplier`. *apply_seconds_for* is a
-    function that is given one entry's updates (client requests), and returns how long they take.
+    function that is given one entry's updates, and returns how long they take.
     """
 
     server: SimulatedServer

@@ -3,9 +3,9 @@ Swarm configurations: random, unusual conditions for a simulation run, such as t
 
 Many bugs hide behind a limit that an ordinary run never reaches, or between two servers that
 differ. So a configuration may lower limits from thousands to one or two, give the servers different
-strategies (mixins that each add one protocol feature) and settings, and add faults that protocol
-events trigger. Each configuration does only some of these things, because they can mask each other
-(Groce et al., Swarm Testing, 2012). The option ``--variety`` selects a configuration by its number.
+strategies and settings, and add faults that protocol events trigger. Each configuration does only
+some of these things, because they can mask each other (Groce et al., Swarm Testing, 2012). The
+option ``--variety`` selects a configuration by its number.
 
 The strings passed to ``RandomSource`` are arbitrary labels that only seed the choices. Changing
 them would change the runs.
@@ -156,9 +156,8 @@ class ServerConfig:
     """
     How one server differs from the others.
 
-    *settings* holds its own settings. *missing_strategies* names the strategies (mixins) that it
-    lacks. *starts_at* is the time of its first start. *save_seconds* is how long a save to disk
-    takes.
+    *settings* holds its own settings. *missing_strategies* names the strategies that it lacks.
+    *starts_at* is the time of its first start. *save_seconds* is how long a save to disk takes.
     """
 
     settings: Mapping[str, float]

@@ -1,9 +1,8 @@
 """
 Simulated operators, who change a cluster's members and settings during a run.
 
-The members and the replicated settings (``RULES``) are stored in the chain as a ``Charter``. A
-forced recovery after quorum loss, or a restore from a backup, replaces the chain with a successor
-chain. Servers that have lost their disks may also bootstrap an unrelated chain by mistake.
+The chain may be replaced by a successor. Servers that have lost their disks may also bootstrap an
+unrelated chain by mistake.
 """
 
 from collections.abc import Callable, Iterator

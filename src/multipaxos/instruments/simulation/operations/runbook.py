@@ -8,10 +8,7 @@ A procedure does only what the manual allows, and skips any step that would leav
 servers to decide. So it must always complete once the faults stop, and must leave a cluster in
 which any majority can decide.
 
-Servers with empty disks (the ``founders``) bootstrap a chain, which stores the membership and the
-shared settings (``rules``) as a ``Charter``. A *recovery* forces a new cluster from one survivor of
-a quorum loss, and a *restore* starts a cluster from a backup. Both replace the chain with a
-successor chain. A server is *enabled* unless the operator keeps it down.
+A server is *enabled* unless the operator keeps it down.
 """
 
 from collections import Counter

@@ -1,5 +1,5 @@
 """
-Tests the recipes (locks, elections, queues) in simulations where servers and client programs fail.
+Tests the recipes in simulations where servers and client programs fail.
 
 Read the modules in this order:
 

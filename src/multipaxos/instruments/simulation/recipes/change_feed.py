@@ -1,8 +1,4 @@
-"""
-Records how keys change in a simulated cluster, for the simulated programs that watch those keys.
-
-A restore from a backup, or a forced recovery after quorum loss, begins a new log (chain).
-"""
+"""Records how keys change in a simulated cluster, for the programs that watch those keys."""
 
 from bisect import bisect_left
 from collections.abc import Callable

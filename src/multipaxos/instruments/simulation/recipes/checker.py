@@ -1,11 +1,9 @@
 """
 Checks the recipes' guarantees against the results that simulated client programs receive.
 
-The *recipes* are the client library's locks, elections, semaphores and queues.
-
-A restore from a backup, or a forced recovery after quorum loss, replaces the chain and can erase a
-lease. The holder then has the length of one lease to notice the loss. During that grace period, the
-mutual exclusion check ignores the holder.
+A restore from a backup, or a forced recovery, replaces the chain and can erase a lease. The holder
+then has the length of one lease to notice the loss. During that grace period, the mutual exclusion
+check ignores the holder.
 
 The grace period does not affect the check that fencing tokens increase. There is no grace period
 after FLUSHDB.

@@ -1,8 +1,4 @@
-"""
-Deliberately broken recipes. Each shows that the simulator's checker finds one kind of bug.
-
-The *recipes* are the client library's locks, elections, counters and the like.
-"""
+"""Deliberately broken recipes. Each shows that the simulator's checker finds one kind of bug."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,8 +1,4 @@
-"""
-A simulated application, with its clock, tasks and client, that uses our asyncio recipes.
-
-As in ZooKeeper, *recipes* are the client library's locks, elections and queues.
-"""
+"""A simulated application, with its clock, tasks and client, that uses our asyncio recipes."""
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from dataclasses import dataclass

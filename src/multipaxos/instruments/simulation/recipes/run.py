@@ -1,5 +1,5 @@
 """
-A whole simulated run of the recipes (locks, elections, queues and so on), from one seed.
+A whole simulated run of the recipes, from one seed.
 
 The run has four phases:
 

@@ -1,11 +1,8 @@
 """
-A simulated bank workload, which tests the client's atomic functions (optimistic transactions).
+A simulated bank workload, which tests the client's atomic functions.
 
 A missing account has a balance of 0, so the balances add up to 0 even after FLUSHDB. Each transfer
 also increments its own *receipt* key, which shows how often the transfer has taken effect.
-
-A *program* is a simulated client process. The RecipeChecker checks client-side primitives such as
-locks and transactions. Its ``feed`` follows the committed changes of all keys.
 """
 
 import json

@@ -1,5 +1,5 @@
 """
-What simulated programs do with the recipes: the client library's locks, elections and queues.
+What simulated programs do with the recipes.
 
 The programs call the recipes as users do, and report each call and result to the checker. Tokens
 are fencing tokens. The checker uses the simulator's virtual time, while each program has its own

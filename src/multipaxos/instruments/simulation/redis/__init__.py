@@ -1,8 +1,8 @@
 """
 Redis clients in a simulated cluster, whose servers and Redis proxies run the production code.
 
-A *run* is one simulation, in which a random seed decides everything. Read the modules in this
-order:
+A *call* is one command or one transaction that a client has sent, directly to a server or through a
+proxy. Read the modules in this order:
 
 1. ``operation_runner`` executes the client operations that :mod:`..workloads.redis` has generated,
    such as a single command, a transaction or a subscription.

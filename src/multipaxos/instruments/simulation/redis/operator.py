@@ -38,8 +38,8 @@ class RollingRestarts:
         """
         plan = self._plan
         self._has_master = not self._has_master
-        # Strategies are the protocol's optional features. ``equipment`` holds those that servers
-        # start with, and their settings, which ``swarm`` varies at random (swarm testing).
+        # ``equipment`` holds the strategies that servers start with, and their settings, which
+        # ``swarm`` varies at random (swarm testing).
         strategies = strategy_names(master=self._has_master, without=plan.without, extra=plan.extra)
         self._cluster.equipment = plan.swarm.replica_specs(
             strategies, plan.sized_settings, bug=None, from_old_release=False
@@ -75,7 +75,7 @@ def finish_upgrade_command(config_version: int) -> RawCommand:
     """
     Return the request that ``multipaxos upgrade finish`` sends to enable the newest features.
 
-    *config_version* is the link that last changed the cluster's replicated settings (its rules).
+    *config_version* is the link that last changed the cluster's rules.
     """
     return (
         b"MULTIPAXOS",

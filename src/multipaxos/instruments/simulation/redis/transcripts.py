@@ -1,8 +1,7 @@
 """
 Formats a simulation with Redis clients as text: a line for each call and fault, in order of time.
 
-A call is one command or one transaction that a client has sent. The blamed calls are those that
-an invariant violation names.
+The blamed calls are those that an invariant violation names.
 """
 
 from collections.abc import Sequence

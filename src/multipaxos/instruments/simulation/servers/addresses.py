@@ -26,7 +26,7 @@ class Messenger(Protocol):
     """A real server's codec and address book, without sockets."""
 
     def update_members(self, charter: Charter) -> None:
-        """Take the members' addresses from *charter*, the cluster's list of members."""
+        """Take the members' addresses from *charter*."""
 
     def pack(self, envelope: Envelope) -> Mapping[str, object]:
         """Return the packets for *envelope*, a message with its header, by destination address."""
@@ -92,7 +92,7 @@ class Addresses:
         self, replica: BaseReplicatedValue, probe_peer: ProbePeer
     ) -> Callable[[Charter], None]:
         """
-        Create a messenger for *replica*, the protocol object of a server that is starting.
+        Create a messenger for *replica*, whose server is starting.
 
         Return a function that notifies the messenger of changes to the cluster's member list.
         """

@@ -1,9 +1,4 @@
-"""
-Builds the parts of a simulated cluster: servers, disks, clocks, network and invariant checkers.
-
-A chain is bootstrapped (founded) when its initial members, the founders, agree on link 0. Virtual
-time is the simulator's exact time, from which the servers' clocks drift.
-"""
+"""Builds the parts of a simulated cluster: servers, disks, clocks, network and checkers."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
@@ -97,18 +92,18 @@ class ClusterAssembly(ABC):
         The *founders* (by default, all servers) are listed in every server's configuration. Any
         other server knows only the founders and itself, and may be added as a member later.
 
-        If *founded* is true, the first log entry (link 0) is already on the founders' disks. Two
-        more options then apply:
+        If *founded* is true, the founding is already on the founders' disks. Two more options then
+        apply:
 
         - *first_version* is the version of the command set to start with, by default the newest.
         - If *inherited* is true, link 0 looks as if an older release had written it, so the log
           does not record the cluster's members yet.
 
         Servers use *replica_class* and *settings*, unless *equipment* gives them a class and
-        settings of their own. Without *replica_class*, it is composed of the protocol mixins that
-        *strategies* names. *weather* is the network model (CALM has no faults), and *rates* are
-        the servers' clock rates. If *manual* is true, messages are held until they are delivered
-        explicitly. *engine* and *about* describe the run in the trace's header.
+        settings of their own. Without *replica_class*, it is composed of the named *strategies*.
+        *weather* is the network model (CALM has no faults), and *rates* are the servers' clock
+        rates. If *manual* is true, messages are held until they are delivered explicitly. *engine*
+        and *about* describe the run in the trace's header.
 
         If *tolerant* is true, a violated invariant is recorded instead of raised. The cluster keeps
         running, to show the consequences.
@@ -336,7 +331,7 @@ def bootstrap_chain(
     cluster: ClusterAssembly, *, records_members: bool = True, version: int | None = None
 ) -> None:
     """Save link 0 on the disks of the initial members, so that they start at link 1."""
-    # Each founder's name and incarnation id ("birth").
+    # Each founder's name and birth.
     founders = tuple((uid, f"birth-of-{uid}") for uid in cluster.founders)
     founder = throwaway_server(
         cluster.replica_class, cluster.founders, cluster.settings, cluster.machine

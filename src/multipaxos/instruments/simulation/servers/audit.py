@@ -152,7 +152,7 @@ class StateAudit:
 
     def check_new_incarnation(self, server: SimulatedServer, before: DurableState) -> None:
         """
-        Check that *server* had a valid reason to take a new incarnation id (``birth``).
+        Check that *server* had a valid reason to take a new birth.
 
         A new incarnation has no vote in the cluster. The valid reasons are that the server's disk
         was rolled back, that its chain was replaced, or that it is not a member.

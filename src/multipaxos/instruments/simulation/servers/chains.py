@@ -1,8 +1,7 @@
 """
 The chains of one simulated cluster, each with its own checkers.
 
-Servers bootstrap a chain by agreeing on its link 0, the ``Founding``. Most runs have one chain, but
-more can arise in three ways:
+Most runs have one chain, but more can arise in three ways:
 
 - A forced recovery after quorum loss, or a restore from backup, starts a successor chain.
 - An operator restores a backup as a copy: a clone that runs beside the original chain.

@@ -1,4 +1,4 @@
-"""Observers that record a simulated server's trace, and when each log entry (link) is proposed."""
+"""Observers that record a simulated server's trace, and when each link is proposed."""
 
 from collections.abc import Callable
 from itertools import count

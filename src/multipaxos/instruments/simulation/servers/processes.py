@@ -1,10 +1,4 @@
-"""
-The servers of a simulated cluster, as processes: they start, handle events, stall, and end.
-
-A stall is a pause in the middle of an event. A server's replica runs the consensus protocol, and
-its driver performs the saves, sends and timers that the replica requests in an outbox. A stored
-state has a ``founding`` (link 0) once its chain is bootstrapped, and a ``birth`` (incarnation id).
-"""
+"""The servers of a simulated cluster, as processes: they start, handle events, stall, and end."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace

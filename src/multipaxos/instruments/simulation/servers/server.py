@@ -1,9 +1,4 @@
-"""
-One server of a simulated cluster.
-
-The *replica* is the object that runs the server's consensus protocol. The *driver* performs the
-saves and sends that the replica asks for. An *outbox* holds the saves and sends of one event.
-"""
+"""One server of a simulated cluster."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,10 +1,9 @@
 """
-Speeds up long simulations by about 5 %, by adding ``__slots__`` to the servers' protocol objects.
+Speeds up long simulations by about 5 %, by adding ``__slots__`` to the replicas.
 
-A protocol object runs the consensus protocol, and its class is built from mixins called
-*strategies*. Python caches method lookups well only for objects with up to 30 attributes in their
-``__dict__``, and a protocol object has more. The strategies cannot declare slots themselves,
-because the project's model checker copies protocol objects through ``vars()``.
+Python caches method lookups well only for objects with up to 30 attributes in their ``__dict__``,
+and a replica has more. The strategies cannot declare slots themselves, because the project's model
+checker copies replicas through ``vars()``.
 """
 
 from functools import cache, lru_cache

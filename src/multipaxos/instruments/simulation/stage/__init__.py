@@ -1,7 +1,9 @@
 """
 ``Stage``, a simulated cluster that a script controls, and the commands that scripts can use.
 
-A script is a text file with one command per line, such as ``deliver A->B Prepare``.
+A script is a text file with one command per line, such as ``deliver A->B Prepare``. The commands
+are the public methods of the mixins of ``Stage``, and their argument *rest* is the rest of the
+line.
 
 Read the modules in this order: ``setup``, ``base``, ``settings``, ``clients``, ``messages``,
 ``servers``, ``time_commands``, ``expectations``, ``narration``, ``truncation``.

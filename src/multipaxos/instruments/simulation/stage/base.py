@@ -150,9 +150,9 @@ class StageBase:
             raise BadCommandError(str(error)) from error
         self._cluster.invariants.run_check(self._cluster.invariants.quorums.check_intersection)
         if self.setup.founded:
-            # The cluster starts out bootstrapped. Send link 0 (the founding) to the newcomers, the
-            # servers that are not members yet. A real server would get it only when it is added.
-            # Then leave the startup out of the narration: it is the same in every scenario.
+            # The cluster starts out bootstrapped. Send the founding to the newcomers, the servers
+            # that are not members yet. A real server would get it only when it is added. Then leave
+            # the startup out of the narration: it is the same in every scenario.
             self._deliver_newcomer_messages(self._cluster)
             first = self._cluster.servers[self.setup.servers[0]]
             assert first.driver is not None, "all servers were started"

@@ -1,9 +1,4 @@
-"""
-The scenario commands that send client requests and membership changes.
-
-They are mixed into ``Stage``, a simulated cluster that a script controls. Each public method is a
-command, and *rest* is the rest of its line.
-"""
+"""The scenario commands that send client requests and membership changes."""
 
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase

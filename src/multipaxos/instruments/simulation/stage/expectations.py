@@ -1,11 +1,8 @@
 """
 The scenario commands that inspect the cluster; the script fails if a claim about it is false.
 
-They are mixed into ``Stage``, a simulated cluster that a script controls. A comment in a script
-describes what happens, and an ``expect`` command beside it checks that this really happens.
-
-Each command gets the *rest* of its script line. Values are converted to JSON form with ``plain``
-before they are described. A server's ``instance`` is the number of its first undecided link.
+A comment in a script describes what happens, and an ``expect`` command beside it checks that this
+really happens.
 """
 
 from composable_paxos import LOWEST, PeerID
@@ -112,7 +109,7 @@ class ExpectCommand(StageBase):
         membership = self.cluster.charter
         if membership is None:
             return [NOBODY]
-        # A member has no incarnation id (birth) until it has joined.
+        # A member has no birth until it has joined.
         pending = [member.uid for member in membership.members if not member.birth]
         pending_suffix = f" expecting {' '.join(pending)}" if pending else ""
         return [f"{' '.join(membership.voters)}{pending_suffix}"]

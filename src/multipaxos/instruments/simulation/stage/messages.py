@@ -1,9 +1,4 @@
-"""
-The scenario commands that control messages and partitions.
-
-They are mixed into ``Stage``, a simulated cluster that a script controls. Each public method is a
-command, and *rest* is the rest of its line.
-"""
+"""The scenario commands that control messages and partitions."""
 
 from collections.abc import Iterable, Iterator
 

@@ -1,9 +1,4 @@
-"""
-The scenario commands that inject server faults.
-
-They are mixed into ``Stage``, a simulated cluster that a script controls. Each public method is a
-command, and *rest* is the rest of its line.
-"""
+"""The scenario commands that inject server faults."""
 
 from composable_paxos import PeerID
 from multipaxos.instruments.simulation.disks.disk import CrashPoint

@@ -1,9 +1,7 @@
 """
 The scenario commands that configure a simulated cluster. They must precede all other commands.
 
-They are mixed into ``Stage``, which runs scenario scripts. Each public method is a command, and
-*rest* is the rest of its line. A strategy is a mixin that adds one feature to the protocol. The
-strategies and bugs that the docstrings name are arbitrary examples.
+The strategies and bugs that the docstrings name are arbitrary examples.
 """
 
 from collections.abc import Sequence

@@ -21,8 +21,8 @@ NO_FAULTS = RunPlan(seed=0, faults="calm")
 
 OPT_IN_STRATEGIES = ("comparison", "heartbeats", "pipelining")
 """
-The strategies (optional mixins of the protocol) that are left out of a scripted cluster unless the
-script names them in a ``with`` command. Real servers have them by default.
+The strategies that are left out of a scripted cluster unless the script names them in a ``with``
+command. Real servers have them by default.
 
 "comparison" compares the servers' states, which is needless when all run the same program. With
 "heartbeats" and "pipelining", the messages that servers send depend on measured round-trip times

@@ -1,9 +1,4 @@
-"""
-The scenario commands that advance virtual time.
-
-They are mixed into ``Stage``, a simulated cluster that a script controls. Each public method is a
-command, and *rest* is the rest of its line.
-"""
+"""The scenario commands that advance virtual time."""
 
 from multipaxos.chain.effects import Timer
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase, as_bad_command

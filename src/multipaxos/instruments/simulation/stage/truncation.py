@@ -1,8 +1,8 @@
 """
 Truncates a scenario script at one instant of its run, so that it can continue differently.
 
-The script has run on a ``Stage``, a simulated cluster that records each step. A step is the
-smallest part of a command after which a run can be cut, such as the delivery of one message.
+The script has run on a ``Stage``, which records each step. A step is the smallest part of a command
+after which a run can be cut, such as the delivery of one message.
 """
 
 from dataclasses import dataclass

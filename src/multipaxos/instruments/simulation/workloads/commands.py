@@ -1,10 +1,4 @@
-"""
-Generates random state machine commands for simulated clients, from a seed.
-
-The state machine ``Register`` holds one value, and ``Dictionary`` holds Redis keys.
-``FirstRegister`` and ``FirstDictionary`` are their first versions. A state machine's ``forms``
-describe the syntax of its commands, and ``refusal`` returns the error for an invalid command.
-"""
+"""Generates random state machine commands for simulated clients, from a seed."""
 
 from abc import ABC, abstractmethod
 from collections import deque

@@ -1,8 +1,9 @@
 """
 Checks that a single Redis could have given the replies that the clients of a simulation got.
 
-The replicated log already gives the order of all writes, so no search over orders is needed. A
-*call* is one command or one transaction that a client has sent.
+The replicated log already gives the order of all writes, so no search over orders is needed. The
+*history* is the sequence of states (*points*) that results from replaying the log on one state
+machine. A *transition* leads from one point to the next.
 
 1. ``history`` applies the log's writes to a reference copy of the state, one command at a time.
 2. ``reference_model`` computes what a call would reply and write at a given point of that history.

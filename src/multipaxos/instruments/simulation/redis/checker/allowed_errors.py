@@ -1,8 +1,7 @@
 """
 The errors that simulated clients may get although a single Redis would give none.
 
-Any other error that Redis would not give fails the *run* (one simulation). A *call* is one command
-or one transaction that a client has sent, directly to a server or through our Redis proxy.
+Any other error that Redis would not give fails the run.
 """
 
 from collections.abc import Iterator

@@ -86,7 +86,6 @@ def _header_problem(
         )
     if not expected.time <= header.time <= first_chunk.returned.seconds * SECOND:
         return "has a wrong time, so that keys would expire too early or too late"
-    # The charter is the cluster configuration, and its rules are the replicated settings.
     if expected.charter is not None and (
         header.version != version_of_machine(expected.charter)
         or not asdict(expected.charter.rules).items() <= header.rules.items()

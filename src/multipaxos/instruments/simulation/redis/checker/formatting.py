@@ -1,8 +1,4 @@
-"""
-Formats simulated Redis clients' requests and replies, for the report of a violated invariant.
-
-A *call* is one command or one whole transaction, with its replies.
-"""
+"""Formats simulated Redis clients' requests and replies, for the report of a violated invariant."""
 
 from collections.abc import Iterable
 from typing import Any

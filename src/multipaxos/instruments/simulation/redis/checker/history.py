@@ -2,8 +2,7 @@
 Replays a simulated cluster's log on one state machine, and keeps every state for the checkers.
 
 A link holds requests, and a request holds one or more commands. Each link also determines the
-cluster's time, by which keys expire, and the version of the state machine, which is the code that
-executes the commands.
+cluster's time, by which keys expire, and the version of the state machine.
 """
 
 from collections.abc import Iterator, Sequence
@@ -120,7 +119,7 @@ class History:
 
     def _machine_after(self, link: int) -> KeyedMachine:
         prefix = self._applied.model.state_before(link + 1)
-        version = version_of_machine(prefix.charter)  # The charter is the cluster configuration.
+        version = version_of_machine(prefix.charter)
         machine = unwrap_machine(self._newest_machine.of_version(version))
         return cast("KeyedMachine", machine.at(prefix.time))
 

@@ -1,17 +1,13 @@
 """
 Checks linearizability by finding the point at which each client's call took effect.
 
-A call is one command or one transaction that a simulated Redis client has sent. The history is the
-sequence of states (points) that results from replaying the replicated log on one state machine.
-A transition leads from one point to the next.
-
 The search for each call's linearization point follows these rules:
 
 - A call that writes must be linearized where the next writes in the history are exactly that
   call's writes. Each write in the history belongs to exactly one call.
 - A call that only reads may be at any point where the reference model gives the same reply.
 - A call comes after all calls that were answered before it began, and after the earlier calls of
-  its own connection. It comes before the log entries (links) that were committed after its reply.
+  its own connection. It comes before the links that were committed after its reply.
 - A call also comes after the links that any server had learned when the call began. That server
   could have exposed them to a client, so it does not matter whether it really did.
 - A call is *indeterminate* if it got no reply, or the error UNKNOWN. It may take effect at any time

@@ -58,7 +58,7 @@ def _describe_violation(
     """
     model = applied.model
     commands = commands_of(update.command)
-    # The quota is part of the charter (the cluster configuration).
+    # The quota is part of the charter.
     quota_mib = quota_mib_of(model.charter_before(link))
     # The server that admits a command injects the reserve into it, as an extra argument.
     reserve = max((split_injected(command)[1].reserve_bytes for command in commands), default=0)

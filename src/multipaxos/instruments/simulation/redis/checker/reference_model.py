@@ -1,9 +1,8 @@
 """
 Predicts the replies and writes that a single Redis would produce for a client's call.
 
-A call is one command or one transaction. It runs at a point of the history, which is the sequence
-of states that results from replaying the replicated log. The simulator's linearizability check
-compares the predictions with the replies that clients received.
+The call runs at a point of the history. The simulator's linearizability check compares the
+predictions with the replies that clients received.
 """
 
 from collections.abc import Iterator, Sequence
@@ -36,8 +35,8 @@ PUBLISH_COMMANDS = ("PUBLISH", "SPUBLISH")
 """The commands that reply with a number of subscribers. This module cannot predict that number."""
 PAGE_SIZE_DEPENDENT_COMMANDS = ("MEMORY", "FINGERPRINT", "HSCAN", "SSCAN", "ZSCAN", "XINFO")
 """
-The commands whose replies depend on the size of the pages (tree nodes) that store collections.
-FINGERPRINT is our own command, which returns a hash of a key's value and expiry.
+The commands whose replies depend on the size of the pages that store collections. FINGERPRINT is
+our own command, which returns a hash of a key's value and expiry.
 """
 LONG_WAIT_SECONDS = 2.0
 """A blocking command with at least this timeout may still be waiting when the simulation ends."""

@@ -1,15 +1,4 @@
-"""
-Runs all checks of what the Redis clients saw in one simulation run.
-
-A call is one command or one transaction that a client has sent. The history is the replicated log,
-replayed on one state machine: its ``transitions`` are the steps, and its ``points`` the states
-between them. The invariants, besides linearizability:
-
-- NO_GAP: a subscriber gets its messages in order, and skips none.
-- NO_INTERRUPTION: a client gets no cluster error or disconnect without a valid reason.
-- NO_SILENT_WAIT: a connected client gets every reply and message that is due.
-- ONE_TAKER: a popped element reaches one client, or is put back.
-"""
+"""Runs all checks of what the Redis clients saw in one simulation run."""
 
 from dataclasses import dataclass
 from fnmatch import fnmatchcase

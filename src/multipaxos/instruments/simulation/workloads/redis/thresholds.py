@@ -2,8 +2,8 @@
 Very low values for the thresholds and limits of simulated servers and our Redis proxies.
 
 Each simulation run lowers a random subset of them, so that small requests reach rare code paths.
-For example, a request of a few bytes then counts as large or costly, and a page (tree node) of a
-collection holds three elements.
+For example, a request of a few bytes then counts as large or costly, and a page of a collection
+holds three elements.
 
 All servers and proxies of a run get the same values, since some values affect the replicated state.
 """
