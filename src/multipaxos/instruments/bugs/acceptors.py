@@ -1,11 +1,4 @@
-"""
-Acceptors that are wrong on purpose.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it, such as the fault
-level ("rough" is moderate) and the request rate. *shortest* gives, per invariant, the shortest
-counterexample's steps and the states that the model checker searched. Class docstrings are shown to
-users; "Met" says where the mistake occurs in practice.
-"""
+"""Acceptors that are wrong on purpose."""
 
 from dataclasses import dataclass, replace
 

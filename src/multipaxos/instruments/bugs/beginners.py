@@ -1,12 +1,4 @@
-"""
-The deliberate bugs for beginners, each with a short simulator script that ends in a violation.
-
-A, B, C and D are servers, x and y are values, and 2.C is proposal number 2 of server C.
-
-In a script, ``fire`` expires a timer; the ``takeover`` timer finishes a stalled proposer's round.
-``state dictionary`` selects the key-value state machine, and ``ask A ... as ann/1`` sends request
-number 1 of the client Ann to A.
-"""
+"""Deliberate bugs for beginners, each with a short simulator script that ends in a violation."""
 
 from typing import NamedTuple
 

@@ -1,16 +1,8 @@
 """
 Deliberate bugs in how a server's Redis port serves blocked clients and subscribers.
 
-Each ``plant`` method injects its bug by patching a simulated server. These classes cannot inherit
-from the port's classes, because only simulations with Redis clients import the port.
-
-Each decorator registers a bug, and the invariants that it breaks:
-
-- ONE_TAKER: each removed or delivered element goes to exactly one client.
-- NO_GAP: a subscriber gets each message once and in order, or is disconnected.
-- NO_SILENT_WAIT: while a majority is up, a blocked client is served or turned away.
-
-Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
+These classes patch a simulated server. They cannot inherit from the port's classes, because only
+simulations with Redis clients import the port.
 """
 
 from dataclasses import replace

@@ -56,7 +56,7 @@ class Bug:
     roles: type[PaxosInstance] | None = None
     """Replaces the proposer, acceptor and learner of single-decree Paxos."""
     mixin: type[BaseReplicatedValue] | None = None
-    """Overrides the strategies: the mixins from which a server's class is composed."""
+    """Overrides the strategies."""
     quorums: Callable[[Collection[PeerID]], Quorums] | None = None
     """Replaces the servers' quorums."""
     plant: Callable[[Any], None] | None = None

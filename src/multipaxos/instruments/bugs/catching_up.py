@@ -1,9 +1,4 @@
-"""
-A deliberate bug in snapshot transfer, for teaching and for testing our checkers.
-
-The decorator registers the bug. Class docstrings are shown to users; "Met" says where the mistake
-occurs in practice.
-"""
+"""A deliberate bug in snapshot transfer, for teaching and for testing our checkers."""
 
 from typing_extensions import override
 

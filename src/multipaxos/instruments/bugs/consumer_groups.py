@@ -1,11 +1,4 @@
-"""
-Deliberate bugs in serving Redis streams. Each ``plant`` method patches a simulated server.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it ("groups": a
-workload of consumer groups; "cruel": the highest fault level). *breaks* lists the violated
-invariants, of which ONE_TAKER says that each removed or delivered element goes to exactly one
-client. Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
-"""
+"""Deliberate bugs in serving Redis streams."""
 
 from functools import partial
 from typing import Any

@@ -1,14 +1,7 @@
 """
 Deliberate bugs in pipelining: each class drops one rule of early votes.
 
-The master proposes a window of links before their predecessors are decided. A vote on such a link
-is an early vote. It is valid on the condition that the previous link is decided as proposed. Early
-votes use proposal number 1, which is reserved for the master. A tag identifies a link's value.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it, and *bounds* limits
-our model checker. *shortest* gives, per invariant, the shortest counterexample's steps and the
-states searched. Class docstrings are shown to users; "Met" says where the mistake occurs in
-practice.
+:mod:`multipaxos.speed.pipelining` explains these rules.
 """
 
 from dataclasses import replace

@@ -1,10 +1,4 @@
-"""
-Deliberate bugs in the replicated clock, which links advance: keys expire early, or come back.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it, and *not_explored*
-says why the model checker cannot. Class docstrings are shown to users; "Met" says where the mistake
-occurs in practice.
-"""
+"""Deliberate bugs in the replicated clock, which links advance: keys expire early, or come back."""
 
 from collections.abc import Sequence
 from dataclasses import replace

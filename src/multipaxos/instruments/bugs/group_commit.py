@@ -1,13 +1,7 @@
 """
 Deliberate bugs in group commit: servers send too soon, or save to disk too late.
 
-Proposal number 1 is reserved for the master, and skips phase 1. A bid is a proposal to become
-master, a life is one run of a server's process, and ``wish`` is the proposer's own value.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it, and *bounds* limits
-the model checker. *shortest* gives, per invariant, the shortest counterexample's steps and the
-states searched. ONE_READER means that at most one server relies on a lease. Class docstrings are
-shown to users; "Met" says where the mistake occurs in practice.
+Here, a life is one run of a server's process.
 """
 
 from typing_extensions import override

@@ -1,11 +1,4 @@
-"""
-Learners that are wrong on purpose.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it. *shortest* gives,
-per invariant, the steps of the model checker's ("explorer's") shortest counterexample, and the
-states searched. ONE_READER means that at most one server relies on a lease. Class docstrings are
-shown to users; "Met" says where the mistake occurs in practice.
-"""
+"""Learners that are wrong on purpose."""
 
 from typing_extensions import override
 

@@ -1,19 +1,4 @@
-"""
-Deliberate bugs in master leases: two servers rely on a lease at the same instant.
-
-A server obtains or renews the lease with a bid: the proposal of a ``NewMaster`` link.
-
-Each decorator registers a bug:
-
-- *plan* holds simulator arguments that expose it. "faults" rise from calm over rough to cruel, and
-  "rate" is in requests per second.
-- *bounds* limits our model checker. "firings" counts timer expirations, and "elected" starts the
-  search with a master.
-- *shortest* gives, per invariant, the shortest counterexample's steps and the states searched.
-  ONE_READER means that at most one server relies on a lease.
-
-Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
-"""
+"""Deliberate bugs in master leases: two servers rely on a lease at the same instant."""
 
 from typing import Any
 

@@ -1,13 +1,7 @@
 """
 Deliberate bugs in which a server skips phase 1 when that is not safe.
 
-Only the master may skip it, once per link, with proposal number 1. ``wish`` is the proposer's own
-value, and ``founding`` is None until the cluster is bootstrapped.
-
-Each decorator registers a bug. *master* turns on leader election, and *plan* holds other simulator
-arguments that expose the bug. *bounds* limits our model checker ("firings": timer expirations).
-*shortest* gives, per invariant, the shortest counterexample's steps and the states searched. Class
-docstrings are shown to users; "Met" says where the mistake occurs in practice.
+Only the master may skip it, once per link, with proposal number 1.
 """
 
 from typing_extensions import override

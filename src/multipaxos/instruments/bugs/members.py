@@ -1,14 +1,4 @@
-"""
-Deliberate bugs in membership changes, restores from backups, and forced recovery after quorum loss.
-
-The charter is the replicated cluster configuration: its members, users and shared settings (rules).
-A member's birth is its incarnation id, which the charter records when a link admits the server.
-
-Each decorator registers a bug, and the invariants that it *breaks*. *plan* holds simulator
-arguments that expose it. *bounds* limits the explorer, our model checker ("firings": timer
-expirations). *shortest* gives, per invariant, the shortest counterexample's steps and the states
-searched. Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
-"""
+"""Deliberate bugs in membership changes, restores from backups, and recoveries."""
 
 from dataclasses import replace
 

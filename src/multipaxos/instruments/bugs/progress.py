@@ -1,10 +1,4 @@
-"""
-Deliberate liveness bugs: the servers stay safe, but make no progress.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it: the level of
-*faults*, the *rate* of requests per second, and the features to add (*extra*) or to run *without*.
-Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
-"""
+"""Deliberate liveness bugs: the servers stay safe, but make no progress."""
 
 from typing_extensions import override
 

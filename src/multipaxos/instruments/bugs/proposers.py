@@ -1,12 +1,4 @@
-"""
-Proposers that are wrong on purpose.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it ("rough": a
-moderately faulty network; "rate": requests per second; "focus": fault profile; "founded": already
-bootstrapped). *bounds* limits our model checker. *shortest* gives, per violated invariant, the
-shortest counterexample's steps and the states searched. VALUE_IS_SAFE is P2c of Paxos Made Simple.
-Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
-"""
+"""Proposers that are wrong on purpose."""
 
 from dataclasses import replace
 from typing import Any

@@ -1,11 +1,4 @@
-"""
-Deliberate bugs in the proxy that forwards Redis clients' commands to the cluster.
-
-Each ``plant`` method injects its bug by patching the per-login state of a simulated proxy.
-
-Each decorator registers a bug with the invariants that it breaks. *plan* holds simulator arguments
-that expose it. Users see the class docstrings; "Met" says where the mistake occurs in practice.
-"""
+"""Deliberate bugs in the proxy."""
 
 from functools import partial
 from typing import Any

@@ -1,11 +1,4 @@
-"""
-Quorums that are wrong on purpose: two of them may have no acceptor in common.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it, such as the fault
-level ("rough" is moderate). *bounds* limits the model checker. *shortest* gives, per invariant, the
-shortest counterexample's steps and the states searched. Class docstrings are shown to users; "Met"
-says where the mistake occurs in practice.
-"""
+"""Quorums that are wrong on purpose: two of them may have no acceptor in common."""
 
 from collections.abc import Collection
 from typing import Self

@@ -1,17 +1,4 @@
-"""
-Reads that are wrong on purpose: they return stale values.
-
-Each decorator registers a bug:
-
-- *plan* holds simulator arguments that expose it. "faults" is the fault level, of which "cruel" is
-  the highest, "focus" a fault profile, and "rate" the request rate. "founded" skips bootstrapping.
-- *bounds* limits the model checker. "firings" counts timer expirations, and "slow" the servers that
-  apply links in the background. With "elected", there is a master from the start.
-- *unexplored* lists protocol features that the model checker disables, as they would hide the bug.
-- *shortest* gives, per invariant, the shortest counterexample's steps and the states searched.
-
-Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
-"""
+"""Reads that are wrong on purpose: they return stale values."""
 
 from typing_extensions import override
 

@@ -1,11 +1,7 @@
 """
 Deliberate bugs in heartbeats, with which a master renews its lease without proposing a link.
 
-The lease is first won by a bid (a proposal to become master). A quorum must grant each renewal.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it; *not_explored* says
-why the model checker cannot. Class docstrings are shown to users; "Met" says where the mistake
-occurs in practice.
+A quorum must grant each renewal.
 """
 
 from functools import partial
@@ -18,7 +14,7 @@ from multipaxos.instruments.bugs.bug import lease_bug, liveness_bug
 from multipaxos.speed.heartbeats import Heartbeats, RenewLease
 
 _IDLE_CLUSTER_PLAN = {
-    "extra": ("heartbeats",),  # The optional protocol mixins to enable.
+    "extra": ("heartbeats",),
     "focus": "rest",  # The fault profile for an idle cluster.
     "founded": True,  # Start with a bootstrapped cluster.
     "seconds": 3.0,

@@ -1,10 +1,4 @@
-"""
-Deliberate bugs in the deduplication of client requests: a retry is applied a second time.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it. *bounds* limits our
-model checker. *shortest* gives, per invariant, the shortest counterexample's steps and the states
-searched. Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
-"""
+"""Deliberate bugs in the deduplication of client requests: a retry is applied a second time."""
 
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,12 +1,4 @@
-"""
-Restarts that are wrong on purpose: a server forgets what it must remember.
-
-Each decorator registers a bug. *plan* has simulator arguments that expose it ("cruel": the highest
-fault level; "rate": requests per second). *bounds* limits our model checker ("firings": timer
-expirations; "losses": disk losses). *shortest* gives, per invariant, the shortest counterexample's
-steps and the states searched. Class docstrings are shown to users; "Met" says where the mistake
-occurs in practice.
-"""
+"""Restarts that are wrong on purpose: a server forgets what it must remember."""
 
 from dataclasses import replace
 from typing import Any

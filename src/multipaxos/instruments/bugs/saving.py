@@ -1,10 +1,4 @@
-"""
-Deliberate bugs in how a server saves its state to disk.
-
-Each class is a mixin of the replica, and its decorator registers it as a bug. *bounds* limits our
-model checker. *shortest* gives, per invariant, the shortest counterexample's steps and the states
-searched. Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
-"""
+"""Deliberate bugs in how a server saves its state to disk."""
 
 from dataclasses import replace
 

@@ -1,12 +1,4 @@
-"""
-Deliberate bugs that evaluate Lua scripts or WATCH against a stale state.
-
-A ``plant`` method injects its bug by patching a simulated server.
-
-Each decorator registers a bug. *plan* holds simulator arguments that expose it, and *not_explored*
-says why the model checker (the explorer) cannot. Class docstrings are shown to users; "Met" says
-where the mistake occurs in practice.
-"""
+"""Deliberate bugs that evaluate Lua scripts or WATCH against a stale state."""
 
 from collections.abc import Sequence
 from typing import Any

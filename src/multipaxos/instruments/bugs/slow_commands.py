@@ -1,12 +1,4 @@
-"""
-Deliberate bugs in the handling of slow Lua scripts, and of slow log entries ("long links").
-
-A bug is a mixin of the replica, or has a ``plant`` method that patches a simulated server.
-
-Each decorator registers a bug that only Redis clients can expose. *breaks* names the invariants
-that it violates, and *plan* holds simulator arguments. Class docstrings are shown to users; "Met"
-says where the mistake occurs in practice.
-"""
+"""Deliberate bugs in the handling of slow Lua scripts, and of slow log entries ("long links")."""
 
 from collections.abc import Iterable
 from typing import Any

@@ -1,4 +1,4 @@
-"""Save the progress and failures of a campaign (many simulated runs), so that it can resume."""
+"""Save the progress and failures of a campaign, so that it can resume."""
 
 import json
 from dataclasses import replace

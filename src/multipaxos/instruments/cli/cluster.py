@@ -101,7 +101,6 @@ def cluster(
         raise BadInputError("--config already sets the number of servers: leave out --servers.")
     if not with_lab:
         refuse_options(LAB_SERVER_OPTIONS, "{option} needs --lab: add it, or leave out {option}.")
-    # A strategy is a mixin that adds a protocol feature. "without" removes some, "extra" adds some.
     strategy_choices = {name: for_servers[name] for name in ("master", "without", "extra")}
     strategies = check_strategies(**strategy_choices)
     if servers is None or servers == DEFAULT_SERVERS:

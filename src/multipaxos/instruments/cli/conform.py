@@ -1,8 +1,4 @@
-"""
-``multipaxos conform``: check the traces (event logs) of a cluster against the invariants.
-
-A trace also names its server's strategies, the mixins that add features to the protocol.
-"""
+"""``multipaxos conform``: check the traces of a cluster against the invariants."""
 
 import sys
 from collections.abc import Callable, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""``multipaxos diagram``: draws a trace (a recorded event log) as a space-time diagram."""
+"""``multipaxos diagram``: draws a trace as a space-time diagram."""
 
 import math
 from pathlib import Path

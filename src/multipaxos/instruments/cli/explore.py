@@ -2,8 +2,8 @@
 ``multipaxos explore``: model-check every order of events in a small run.
 
 The ``roles`` model is single-decree Paxos: proposers, acceptors and learners. The ``chain`` model
-runs whole servers, with their strategies (the mixins that add protocol features). ``--bug`` turns
-on a deliberate bug, for the search to find.
+runs whole servers, with their strategies. ``--bug`` turns on a deliberate bug, for the search to
+find.
 """
 
 import sys

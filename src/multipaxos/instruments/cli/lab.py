@@ -1,8 +1,7 @@
 """
 ``multipaxos lab``: a browser UI to step through runs of a cluster, and change them by hand.
 
-A run comes from a trace (recorded events), or from a script of commands for the simulator.
-Strategies are the protocol's optional mixins, and an exploration is a run of the model checker.
+A run comes from a trace, or from a script of commands for the simulator.
 """
 
 from collections.abc import Mapping, Sequence

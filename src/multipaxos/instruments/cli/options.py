@@ -30,7 +30,7 @@ def require_bug(name: str) -> Bug:
 
 
 def reject_duplicate_traces(paths: Sequence[Path]) -> None:
-    """Refuse *paths* that name one trace (a server's event log) twice."""
+    """Refuse *paths* that name one trace twice."""
     if len({path.resolve() for path in paths}) < len(paths):
         raise BadInputError("A trace is given twice: give one file per server.")
 

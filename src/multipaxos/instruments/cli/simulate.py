@@ -1,8 +1,4 @@
-"""
-``multipaxos simulate``: run whole clusters in virtual time, each from a seed.
-
-A strategy is an optional feature of the protocol. A ``Bug`` is a deliberate mistake to inject.
-"""
+"""``multipaxos simulate``: run whole clusters in virtual time, each from a seed."""
 
 import os
 import sys
@@ -66,7 +62,7 @@ RATE_MAX = 10_000.0
 BUG_SEARCH_RUNS = 2_000
 """The number of runs to try to find a bug, if there is no seed."""
 RECIPE_OPTIONS = ("recipes", "seed", "runs", "jobs", "bug")
-"""The options for simulating the client's recipes: its locks, elections and queues."""
+"""The options for simulating the client's recipes."""
 
 request_rate = float_type(
     f"a number of requests per second above 0 and at most {RATE_MAX:.0f}",

@@ -1,4 +1,4 @@
-"""``multipaxos simulate --runs``: run a campaign (many seeded simulations), and report on it."""
+"""``multipaxos simulate --runs``: run a campaign, and report on it."""
 
 import time
 from collections.abc import Generator

@@ -1,8 +1,4 @@
-"""
-Draws a simulated run that violates an invariant, without the steps that do not matter.
-
-``stage`` converts the trace to a scene: the arrows, notes and banners of a space-time diagram.
-"""
+"""Draws a simulated run that violates an invariant, without the steps that do not matter."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""``multipaxos simulate --recipes``: test the client's locks, elections and queues (recipes)."""
+"""``multipaxos simulate --recipes``: test the recipes."""
 
 import logging
 from collections import Counter

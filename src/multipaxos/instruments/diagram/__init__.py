@@ -2,6 +2,8 @@
 Space-time diagrams of a trace: a column for each server, time downwards, messages as arrows.
 
 ``stage`` converts trace events to a ``Scene``, the content of a diagram, which the renderers draw.
+A scene is a sequence of *steps*. A step is an arrow (a message), a note (an event at one server) or
+a banner (a line across all servers), and its ``words`` are its label.
 
 Reading order: matching (pairs each send with its ``Fate``, such as delivery or loss), index, steps,
 scene_builder, selection (filters and shortens a scene); then the renderers: layout and text;

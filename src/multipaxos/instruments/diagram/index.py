@@ -30,7 +30,7 @@ _KINDS_WITH_LINK_VALUE = frozenset({"chosen", "resolved", "learned", "accepted"}
 
 
 def find_renewal_links(events: Sequence[TraceEvent]) -> set[int]:
-    """Return the numbers of the log entries (links) that only renew the master's lease."""
+    """Return the numbers of the links that only renew the master's lease."""
     event_fields = (event.fields for event in events if event.kind in _KINDS_WITH_LINK_VALUE)
     links = {fields["instance"]: fields.get("link") or fields["value"] for fields in event_fields}
     masters = {link: master_elected_by(links[link]) for link in sorted(links)}

@@ -1,8 +1,4 @@
-"""
-Renders a trace's space-time diagram as a Mermaid ``sequenceDiagram``.
-
-``stage`` converts the trace to a scene: arrows, notes and banners, each labelled by its ``words``.
-"""
+"""Renders a trace's space-time diagram as a Mermaid ``sequenceDiagram``."""
 
 import re
 from collections.abc import Iterable, Iterator

@@ -1,9 +1,7 @@
 """
 Shortens a space-time diagram (a scene): selects a time range or a link, and collapses repetition.
 
-A step is an Arrow (a message), a Note (an event at one server) or a Banner (a line across all
-servers). It has a trace index (``place``), a link (``instance``), a label (``words``) and the
-servers' statuses (``lives``). If it is background traffic, ``routine`` names its purpose.
+If a step is background traffic, ``routine`` names its purpose.
 """
 
 from collections import Counter

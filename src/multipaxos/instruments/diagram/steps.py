@@ -45,7 +45,7 @@ class BannerKind(StrEnum):
     MEMBERS = "members"
     """The membership has changed."""
     LINK = "link"
-    """The next link (log entry) begins."""
+    """The next link begins."""
     SKIPPED = "skipped"
     """Steps are omitted here."""
 

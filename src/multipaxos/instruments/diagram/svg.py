@@ -1,9 +1,4 @@
-"""
-Renders a trace's space-time diagram as SVG. Arrows slant from departure to arrival.
-
-``stage`` converts the trace to a scene, a sequence of steps. Each step has a trace index
-(``place``), a label (``words``) and the servers' statuses (``lives``).
-"""
+"""Renders a trace's space-time diagram as SVG. Arrows slant from departure to arrival."""
 
 from bisect import bisect_right
 from collections.abc import Iterable

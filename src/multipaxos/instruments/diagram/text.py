@@ -1,9 +1,7 @@
 """
 Renders a trace's space-time diagram as text for a terminal.
 
-``stage`` converts the trace to a scene, a sequence of steps. Each step has a label (``words``) and
-the servers' statuses (``lives``). A step is an arrow (a message), a note (an event at one server)
-or a banner across all servers. A ``tag`` connects the two rows of a delayed message.
+A ``tag`` connects the two rows of a delayed message.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Reads the traces (event logs) of several servers, and merges them for a sequence diagram."""
+"""Reads the traces of several servers, and merges them for a sequence diagram."""
 
 from collections.abc import Iterator, Sequence
 from heapq import merge

@@ -12,8 +12,8 @@ class RequestTracker:
     Tracks client values through a user's modified copy of the example.
 
     The copy may encode values in any way, so this wraps ``link_for``, the server method that builds
-    a log entry (link) from a value. The checker keeps all proposed links in a tree, and its
-    ``chain`` lists the decided nodes. A node has a link's number (``place``) and its ``content``.
+    a link from a value. The checker keeps all proposed links in a tree, and its ``chain`` lists the
+    decided nodes. A node has a link's number (``place``) and its ``content``.
     """
 
     def __init__(self, checker: ExampleRefinementChecker) -> None:

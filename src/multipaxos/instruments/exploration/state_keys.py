@@ -1,10 +1,10 @@
 """
 Clones servers and Paxos instances for the model checker, and computes hashable keys for them.
 
-The model checker (the explorer) moves between thousands of states of one server, each a real
-instance of a ``BaseReplicatedValue`` subclass. An event runs on a copy that shares only immutable
-objects. A shared mutable object would leak changes from one branch of the search into another, and
-hide violations.
+The model checker moves between thousands of states of one server, each a real instance of a
+``BaseReplicatedValue`` subclass. An event runs on a copy that shares only immutable objects. A
+shared mutable object would leak changes from one branch of the search into another, and hide
+violations.
 
 A server has some fifty attributes, and an event changes few of them. Each immutable object is
 examined once, however many states hold it.
@@ -60,7 +60,7 @@ class UncopiableError(MultipaxosError, TypeError):
 
 
 class UnsupportedRandomnessError(MultipaxosError, NotImplementedError):
-    """A strategy (a mixin of the server) uses randomness that the explorer cannot model."""
+    """A strategy uses randomness that the explorer cannot model."""
 
     def __init__(self) -> None:
         super().__init__(

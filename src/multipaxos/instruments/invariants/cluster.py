@@ -43,7 +43,7 @@ ACCEPTED = EventKind.ACCEPTED
 ACCEPTED_EARLY = EventKind.ACCEPTED_EARLY
 """An early vote is for a pipelined link. It counts only if the expected predecessor is chosen."""
 VOTE_EVENTS = frozenset({ACCEPTED, ACCEPTED_EARLY, EventKind.PROMISED})
-"""The kinds of event that are checked in an outbox, the output of one step of a server."""
+"""The kinds of event that are checked in an outbox."""
 VOTE_REVEALING_MESSAGES = frozenset({Prepare, Promise, Accept, Accepted, AcceptedEarly})
 """The message types that reveal more than which link their sender has reached."""
 
@@ -96,7 +96,6 @@ class Invariants:
         self.quorums = quorums or QuorumTables(tuple(disks))
         self.votes = VoteTracker(self.quorums, self._record_chosen, unseen, self._report_violation)
         self.applied = AppliedStateChecker(self.votes, machine, sessions_max=sessions_max)
-        # The charter is the cluster's membership and shared settings.
         self.votes.charter_before = self.applied.model.charter_before
         self.run_check = self.votes.run_check
         self.leases = LeaseChecker()

@@ -15,7 +15,7 @@ def check_receiver_is_member(
     """
     Check that the receiver of any data in *envelope* is a member now, or was at the data's link.
 
-    *charter_before* returns the charter (the cluster's membership) that applies to a link.
+    *charter_before* returns the charter that applies to a link.
     """
     match envelope.message:
         case Decided(links=links):

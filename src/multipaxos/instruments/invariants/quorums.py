@@ -17,7 +17,7 @@ from multipaxos.machines.charter import Charter, Rules, quorums_of
 from multipaxos.trace.descriptions.values import join_with_and
 
 QuorumPolicy: TypeAlias = Callable[[Sequence[PeerID], Rules | None], Quorums]
-"""How a server derives its quorums from the voters and the replicated settings (``Rules``)."""
+"""How a server derives its quorums from the voters and the rules."""
 
 
 class QuorumTables:
@@ -41,13 +41,13 @@ class QuorumTables:
         """For each set of acceptors, whether any server considers it a quorum."""
 
     def unanimous(self, founders: tuple[PeerID, ...]) -> "QuorumTables":
-        """Return the quorums for bootstrapping, which needs all *founders* (first members)."""
+        """Return the quorums for bootstrapping, which needs all *founders*."""
         size = len(founders)
         quorums = Quorums(acceptors=frozenset(founders), promise_size=size, accept_size=size)
         return QuorumTables(self.servers, quorums)
 
     def for_membership(self, charter: Charter | None) -> "QuorumTables":
-        """Return the quorums that apply under *charter* (the members and shared settings)."""
+        """Return the quorums that apply under *charter*."""
         if charter is None:
             return self
         last_charter, last_tables = self._last_lookup

@@ -47,7 +47,7 @@ class PrefixState(NamedTuple):
     intermediate_states: tuple[State, ...] = ()
     """The state before each request of the last link."""
     charter: Charter | None = None
-    """The cluster's members and replicated settings (``charter.rules``)."""
+    """The cluster's members and rules."""
     time: int = 0
     """The replicated clock, in microseconds."""
     proxies: ProxySessions = NO_SESSIONS

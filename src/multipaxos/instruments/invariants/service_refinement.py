@@ -1,11 +1,9 @@
 """
 Maps the servers' saves, messages and answers to steps of the specification, ``spec/rules.py``.
 
-The specification arranges all proposed links in a tree, whose root is ``founding``. A link's
-``place`` is its number, its ``charter`` the latest link that changed the membership, and its
-``office`` the master's process (a ``Run``). A server's ``life`` is its incarnation id, which the
-servers call ``birth``. ONE is the master's ballot, and NONE is no ballot. An "early" vote is for a
-pipelined link, and names its undecided parent by a unique tag (``after``).
+:mod:`.refinement` explains the specification's terms. The root of its tree of links is
+``founding``. A server's ``life`` is its birth. ONE is the master's ballot, and NONE is no ballot.
+An early vote names its undecided parent by a unique tag (``after``).
 """
 
 from bisect import bisect_left, insort

@@ -18,7 +18,7 @@ from multipaxos.instruments.invariants.specification import rules
 SPEC_STEPS = tuple(name for name in vars(rules.World) if name[0] != "_" and name != "require")
 # Two cases of the step "decide", for which other steps have special rules.
 HAND_OVER = "decide a hand-over"  # A leadership transfer.
-NEW_MEMBERS = "decide new members or rules"  # Here, rules are the replicated settings.
+NEW_MEMBERS = "decide new members or rules"
 
 FAULTS = "faults"
 SPEC_STEP_PREREQUISITES: Final[Mapping[str, tuple[str, ...]]] = {
@@ -36,7 +36,7 @@ SPEC_STEP_PREREQUISITES: Final[Mapping[str, tuple[str, ...]]] = {
     NEW_MEMBERS: (FAULTS,),
     HAND_OVER: ("hand-over", FAULTS),
 }
-"""What a run needs for each step: certain strategies (server mixins), or injected faults."""
+"""What a run needs for each step: certain strategies, or injected faults."""
 
 
 class StepCoverageChecker(ServiceRefinementChecker):

@@ -46,7 +46,7 @@ class InvariantViolation(Exception):  # noqa: N818 - "violation" already means a
 
     @property
     def traced(self) -> dict[str, object]:
-        """The fields with which a run's trace (its event log) records this violation."""
+        """The fields with which a run's trace records this violation."""
         return {
             "name": self.name,
             "link": self.link,

@@ -49,7 +49,7 @@ class VoteTracker:
     A cluster has one chain, so a number identifies a link. *on_chosen* is called at the instant of
     each choice. *unobserved_voters* returns the servers that may have voted on a link unobserved:
     none, if all disks are observed. *on_violation* receives each violation; if it does not raise,
-    the vote still counts. *charter_before* returns the charter (the membership) for a link.
+    the vote still counts. *charter_before* returns the charter for a link.
     """
 
     quorums: QuorumTables
@@ -63,8 +63,8 @@ class VoteTracker:
     def quorums_on(self, link: int, value: Link | None = None) -> QuorumTables:
         """Return the quorums in use on *link*, where *value* is voted on."""
         if isinstance(value, Founding) and value.rules is not None:
-            # The link that creates the chain needs the votes of all initial members (founders).
-            # In older releases it had no replicated settings (rules), and needed only a quorum.
+            # The founding needs the votes of all founders. In older releases it had no rules, and
+            # needed only a quorum.
             return self.quorums.unanimous(tuple(uid for uid, _ in value.founders))
         return self.quorums.for_membership(self.charter_before(link))
 

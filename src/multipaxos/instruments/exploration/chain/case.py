@@ -1,8 +1,4 @@
-"""
-Builds the model-checking cases of ``multipaxos explore --model chain`` from its options.
-
-The server class is composed of strategies: mixins such as Pipelining, or Express (the fast path).
-"""
+"""Builds the model-checking cases of ``multipaxos explore --model chain`` from its options."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict

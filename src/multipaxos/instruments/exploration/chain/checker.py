@@ -220,7 +220,6 @@ class CachedChecker:
     ) -> None:
         """Check *step* of server *uid*, which follows *history*. Raises InvariantViolation."""
         disk = invariants.disks[uid]
-        # An outbox holds the effects of one event: a save, messages, and answers to clients.
         disk.state, _ = step.outboxes[0]
         disk.life = step.disk_losses  # The disk's incarnation.
         check = ServerCheck(invariants, uid, disk)

@@ -134,9 +134,7 @@ class EventRunner:
         self.membership = Membership(cluster=CLUSTER, uid=bounds.uids[server], servers=bounds.uids)
         self.settings = bounds.settings
         self.rng = DeterministicRandom(server)
-        # Link 0 (Founding) bootstraps the chain, with the initial members ("founders"), their
-        # incarnation ids ("births") and the replicated settings ("rules"): together, the "charter".
-        # A temporary replica supplies the initial settings.
+        # A temporary replica supplies the founding's rules.
         replica = throwaway_server(replica_class, bounds.founders, bounds.settings, bounds.machine)
         self.founding = Founding(
             chain_id=CHAIN_ID,

@@ -219,7 +219,7 @@ class ChainModel(Model[State, Action]):
         return len({link.uid for _, link in chosen if isinstance(link, NewMaster)}) > 1
 
     def _has_new_member(self, state: State) -> bool:
-        """Return whether any membership (charter) lists a new incarnation id (birth)."""
+        """Return whether any charter lists a new birth."""
         initial_members = self.servers[0].runner.founding.founders
         incarnation_ids = dict(initial_members)
         return any(

@@ -80,10 +80,9 @@ class ProcessState(NamedTuple):
     """
     One server between two events.
 
-    *replica* is the protocol object; run events only on a clone of it. *disk* is the last saved
-    state, *timers* the running timers, and *pending_reads* the reads that have yet to check their
-    lease. *disk_losses* counts the restarts with an empty disk. *id_counter* is the state of
-    :class:`DeterministicRandom`.
+    Run events only on a clone of *replica*. *disk* is the last saved state, *timers* the running
+    timers, and *pending_reads* the reads that have yet to check their lease. *disk_losses* counts
+    the restarts with an empty disk. *id_counter* is the state of :class:`DeterministicRandom`.
     """
 
     replica: BaseReplicatedValue

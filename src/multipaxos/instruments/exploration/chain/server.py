@@ -2,8 +2,7 @@
 One server in the model checker: its local states, and the effect of each event on them.
 
 A local state is a process and an inbox, which holds all messages to it that may still matter. An
-event's effect, an outbox of saves, messages and client replies, depends only on the process. So it
-is computed once and cached.
+event's effect, its outbox, depends only on the process. So it is computed once and cached.
 """
 
 from collections.abc import Iterable, Iterator
@@ -393,7 +392,7 @@ class ChainServer:
 
 def _check_receivers(result: EventResult) -> None:
     """
-    Check that no data goes to a server that was removed from the charter (the membership).
+    Check that no data goes to a server that was removed from the charter.
 
     This is checked here because the other checkers do not see steps that only reply.
     """

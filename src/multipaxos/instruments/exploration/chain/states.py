@@ -17,7 +17,7 @@ MessagesByReceiver: TypeAlias = tuple[tuple[int, int], ...]
 """Pairs of a receiver's index among the servers and a bit set of the messages to it."""
 
 Outboxes: TypeAlias = tuple[tuple[DurableState, Outbox], ...]
-"""The outboxes (batches of effects) of one event, each with the state on disk before it."""
+"""The outboxes of one event, each with the state on disk before it."""
 
 
 @dataclass(slots=True)

@@ -1,8 +1,8 @@
 """
 Turns a path from the model checker of single-decree Paxos into a trace that a viewer can draw.
 
-The roles are proposer, acceptor and learner. A learner *resolves* a value when it learns that the
-value is chosen. The trace shows the single decree as link number ``LINK``.
+A learner *resolves* a value when it learns that the value is chosen. The trace shows the single
+decree as link number ``LINK``.
 """
 
 from collections import Counter
@@ -116,7 +116,7 @@ class RoleReplay(StepTrace):
     def _trace_transition(self, uid: PeerID, before: RoleState, step: RoleTransition) -> None:
         observer = self.observers[uid]
         if step.after.saved != before.saved:
-            # The model loses no disks, so the uid can serve as the incarnation id ("birth").
+            # The model loses no disks, so the uid can serve as the birth.
             state = DurableState(birth=uid, instance=LINK, acceptor=step.after.saved)
             observer.saved(Outbox(save=Save(state=state)))
         for message, reply in step.handled:

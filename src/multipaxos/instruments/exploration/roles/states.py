@@ -1,8 +1,4 @@
-"""
-Numbers a server's states for the model checker of single-decree Paxos, and caches what events do.
-
-A server consists of the three Paxos roles: proposer, acceptor and learner.
-"""
+"""Numbers a server's states in the model of single-decree Paxos, and caches what events do."""
 
 import pickle
 import zlib

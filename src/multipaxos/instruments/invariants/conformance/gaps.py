@@ -1,5 +1,5 @@
 """
-Gaps in the servers' traces (event logs): the votes of missing servers, and untraced votes.
+Gaps in the servers' traces: the votes of missing servers, and untraced votes.
 
 A killed process may have saved a state without tracing it. It has not sent anything about that
 state either, so a gap covers at most what happened between two traced saves.

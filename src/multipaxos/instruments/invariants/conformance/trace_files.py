@@ -1,4 +1,4 @@
-"""Reads trace files, and validates their cluster, state machine and strategies (server mixins)."""
+"""Reads trace files, and validates their cluster, state machine and strategies."""
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -223,7 +223,7 @@ def traced_state_machine(
 
 
 def _machine_kinds(traces: Sequence[ParsedTrace]) -> Iterator[str]:
-    """Yield the state machine kinds named in headers, then in a chain's first link (Founding)."""
+    """Yield the state machine kinds named in headers, then in a chain's founding."""
     for trace in traces:
         if isinstance(trace.metadata.get("state"), str):
             yield trace.metadata["state"]

@@ -151,6 +151,6 @@ class InsertionSearch:
                 yield index
 
     def _search_priority(self, index: int) -> tuple[bool, int, int]:
-        """Put operations with a known log position (link) first, in the order of the log."""
+        """Put operations with a known link first, in the order of the chain."""
         link = self.indeterminate[index].link
         return link is None, link or 0, index
