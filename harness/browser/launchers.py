@@ -1,8 +1,4 @@
-"""
-Starts the lab and a headless Chromium, for tests, screenshots and benchmarks.
-
-The lab is the web application that visualizes Paxos runs.
-"""
+"""Starts the lab and a headless Chromium, for tests, screenshots and benchmarks."""
 
 import os
 import re

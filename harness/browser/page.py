@@ -1,5 +1,5 @@
 """
-A Selenium page object for the lab, the web application that visualizes Paxos runs.
+A Selenium page object for the lab.
 
 A run is one simulated execution, described by a scenario script. The page draws it as a space-time
 diagram, and as a ring of servers with the messages in flight.

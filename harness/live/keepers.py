@@ -1,9 +1,4 @@
-"""
-Runs real keeper processes, for integration tests and fault injection.
-
-A keeper (``multipaxos valkey``) supervises a Valkey server, and replicates its writes through the
-Paxos cluster.
-"""
+"""Runs real keeper processes, for integration tests and fault injection."""
 
 import os
 import signal

@@ -6,8 +6,7 @@ its output to a log file, and kills it with its children on request or at the en
 
 The second is a cluster for Redis clients, :class:`RedisCompatibleCluster`. Clients can reach it in
 three ways: directly, finding the master with Sentinel commands; through a proxy; or through a
-keeper, which supervises a real Valkey and replicates its writes. Proxies and keepers run under the
-process supervisor.
+keeper. Proxies and keepers run under the process supervisor.
 """
 
 import os

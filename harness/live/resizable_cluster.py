@@ -1,8 +1,7 @@
 """
 Real server processes for tests of membership changes, and a client that writes meanwhile.
 
-Each server can have its own configuration file. Server ids (uids) are single letters, so a string
-such as ``"ABC"`` lists three servers.
+Each server can have its own configuration file.
 """
 
 import subprocess

@@ -239,8 +239,8 @@ class Cluster:
         """
         Restart all servers with edited snapshots.
 
-        *rules* override the replicated settings in the charter (the cluster configuration).
-        *value*, if given, replaces the state machine's state.
+        *rules* override the rules in the charter. *value*, if given, replaces the state machine's
+        state.
         """
         self.run(1)
         for uid, server in tuple(self.servers.items()):

@@ -19,7 +19,11 @@ CURRENT_LINK = 7
 
 
 class ManualServer:
-    """Intercepts each request between the client port and the consensus protocol."""
+    """
+    Intercepts each request between the client port and the consensus protocol.
+
+    A request stays pending until the test calls :meth:`answer` with its outcome.
+    """
 
     def __init__(
         self,

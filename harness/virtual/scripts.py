@@ -10,6 +10,7 @@ from multipaxos.runtime.scripting.executor import Executor
 from multipaxos.runtime.scripting.threads import THREADS_MAX, ScriptThreads
 
 SLOW_SCRIPT_MARKER = b"-- slow"
+"""A script with this Lua comment takes ``slow_seconds`` of virtual time."""
 
 _executor = cache(Executor)
 

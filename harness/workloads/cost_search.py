@@ -1,9 +1,9 @@
 """
 Searches for the most expensive arguments of each Redis command.
 
-The server charges each command an estimated cost, in order to limit how long it may run. This
-search measures the real function calls and allocations, for comparison with that estimate.
-Arguments are generated from each command's declared syntax, so new commands are covered too.
+The server limits how long a command may run by its cost, which is an estimate. This search measures
+the real function calls and allocations, for comparison with that estimate. Arguments are generated
+from each command's declared syntax, so new commands are covered too.
 
 The search runs at a small scale. ``benchmarks/stalls.py`` sends the commands that it finds to a
 real server, at the scale of the limits.
