@@ -1,10 +1,4 @@
-"""
-Helpers that drive one replica (a server's protocol logic) by hand, without any I/O.
-
-Each event returns an outbox: the state to save, the messages to send, the timers to set and the
-answers to clients. ``Founding`` is link 0, which lists the initial members (founders). A birth is a
-server's incarnation id, and a bid is the id of a proposal to become master.
-"""
+"""Helpers that drive one replica by hand, without any I/O."""
 
 from collections.abc import Iterable, Sequence
 from random import Random
@@ -99,7 +93,11 @@ def stored_state(
 
 
 class ManualReplica:
-    """A replica to which a test feeds events one by one. By default it starts at link 1."""
+    """
+    A replica to which a test feeds events one by one. Each event returns its outbox.
+
+    By default, the replica is server A and starts at link 1, and messages come from B.
+    """
 
     def __init__(
         self,

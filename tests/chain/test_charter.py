@@ -1,13 +1,4 @@
-"""
-Tests of the commands that change the charter: the cluster's members and replicated settings.
-
-The settings are called rules. ``MEMBERS`` and ``RULES`` commands carry ``since``, the link of the
-last change, and fail if it is stale. An added member is pending ("expected") until ``NAME uid birth
-previous-birth`` admits it as a voter; a birth is an incarnation id.
-
-``Founding`` is link 0, with the initial members. A chain of an older release has no charter until
-``BEGIN`` creates it.
-"""
+"""Tests of the commands that change the charter."""
 
 import pytest
 from tests.chain.support import (

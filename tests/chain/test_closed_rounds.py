@@ -1,9 +1,4 @@
-"""
-Tests a single event in which a server starts a Paxos round and then learns that link's value.
-
-``Nothing`` is a no-op link, ``founded`` skips the cluster's bootstrap, and the outbox holds the
-messages that the event sends. Strategies are a replica's mixins, and ``instance`` is a link number.
-"""
+"""Tests a single event in which a server starts a Paxos round and then learns that link's value."""
 
 from tests.strategies.support import STRATEGIES_WITHOUT_MASTER
 

@@ -1,8 +1,7 @@
 """
 Tests that database 0 stays writable when other databases have used up the quota or the memory.
 
-Servers that ``multipaxos.join`` starts for an application have this protection. The quota is a
-replicated setting (a rule) that limits the state's size. The reserve is extra space beyond it.
+Servers that ``multipaxos.join`` starts for an application have this protection.
 """
 
 import json

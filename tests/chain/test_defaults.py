@@ -1,11 +1,4 @@
-"""
-Tests the defaults of the replica's base class, when no strategy (a mixin) overrides them.
-
-Handing over means transferring mastership. ``first_rules`` returns the initial replicated settings.
-It depends on ``whereabouts``, the peers' reports (``IAmAt``) of their position and release. In a
-report, ``birth`` and ``asked_in`` are incarnation ids, ``founding`` is link 0, and ``newborn``
-means that the peer knows no chain.
-"""
+"""Tests the defaults of the replica's base class, when no strategy overrides them."""
 
 from dataclasses import replace
 

@@ -1,8 +1,4 @@
-"""
-Tests that the replicated state depends only on the links, never on a server's local settings.
-
-The charter is the replicated configuration: the members, and shared settings called rules.
-"""
+"""Tests that the replicated state depends only on the links, never on a server's local settings."""
 
 from dataclasses import fields, replace
 

@@ -1,10 +1,4 @@
-"""
-Tests that the key-value state machine, ``Dictionary``, runs commands as Redis does.
-
-``refusal`` validates a command and returns its error, and ``bounded`` appends the size limit for
-values. ``of_version`` returns the machine of an earlier release. ``text_of`` and
-``value_from_bytes`` encode arbitrary bytes as strings.
-"""
+"""Tests that the key-value state machine, ``Dictionary``, runs commands as Redis does."""
 
 import re
 

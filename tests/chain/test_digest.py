@@ -1,10 +1,4 @@
-"""
-Tests the digest: a running checksum of all changes, which servers compare to detect divergence.
-
-The charter is the replicated membership, which chains of older releases lack. ``Dictionary`` is the
-key-value state machine, and ``FirstRegister`` has a single value and no keys. An ``Update`` is a
-client's request, first sent while link *since* was in progress.
-"""
+"""Tests the digest, the checksum of all changes that servers compare to detect divergence."""
 
 import pytest
 from immutables import Map

@@ -1,11 +1,4 @@
-"""
-Tests the outbox: the saves, messages, timers, answers and trace events that an event causes.
-
-A replica does no I/O itself. Its base class detects changes of the durable state, so a strategy (a
-mixin) cannot forget to save. In that state, ``birth`` is the incarnation id, and ``votes_from`` is
-the first link on which the server may vote. ``install`` loads a snapshot, ``note`` records a trace
-event, and a ``memoryless`` server has no state yet.
-"""
+"""Tests the outbox: the saves, messages, timers, answers and trace events that an event causes."""
 
 from dataclasses import replace
 

@@ -1,11 +1,4 @@
-"""
-Tests how a replica filters messages by the chain id and link number in their envelopes.
-
-Each event returns an outbox of effects. Strategies are mixins that extend the base class.
-``WhereAreYou`` requests a peer's position, and ``IAmAt`` is the reply: ``birth`` and ``asked_in``
-are incarnation ids, ``founding`` is link 0, and ``newborn`` means that the peer knows no chain.
-``go_on_alone`` forces a new one-member cluster.
-"""
+"""Tests how a replica filters messages by the chain id and link number in their envelopes."""
 
 import pytest
 from tests.chain.support import (

@@ -1,13 +1,4 @@
-"""
-Tests Redis's expiry commands, which here use a replicated clock in microseconds.
-
-``at`` sets that clock, ``dated`` adds the receiving server's Unix time to a command, ``bounded``
-adds a size limit, ``refusal`` returns a validation error, and ``ends`` lists expiry times.
-``Dictionary`` is the key-value state machine. ``Register`` also has one value without a key.
-
-Three commands are our own. ``TIE k a v`` makes k, if its value is v, expire with the lease key a.
-``EXPIRED`` deletes keys that have expired. ``FINGERPRINT`` hashes keys for WATCH.
-"""
+"""Tests Redis's expiry commands, which here use a replicated clock in microseconds."""
 
 from typing import Any
 

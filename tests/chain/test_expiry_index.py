@@ -1,8 +1,4 @@
-"""
-Tests the index that keeps keys sorted by expiry time, in buckets of limited size.
-
-An expiring entry is a pair (value, expiry time). ``machine.ends`` finds them by a full scan.
-"""
+"""Tests the index that keeps keys sorted by expiry time, in buckets of limited size."""
 
 from random import Random
 

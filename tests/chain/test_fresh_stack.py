@@ -2,7 +2,7 @@
 Tests that a stack overflow in a user's state machine has the same outcome on every server.
 
 Servers call the machine at different stack depths, so the wrapper ``GuardedMachine`` retries an
-overflowing call on the fresh stack of a new thread. ``forms`` is a machine's command table.
+overflowing call on the fresh stack of a new thread.
 """
 
 import json

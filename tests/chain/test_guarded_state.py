@@ -1,9 +1,8 @@
 """
 Tests two protections for the replica's attributes on which safety depends.
 
-These are its votes, its link number (instance), its lease, link 0 (founding) and its incarnation id
-(birth). Only the package ``chain`` may assign them. And the driver, which performs the replica's
-I/O, halts the server if the link number or the promise decreases.
+Only the package ``chain`` may assign them. And the driver halts the server if the link number or
+the promise decreases.
 """
 
 import ast

@@ -1,10 +1,4 @@
-"""
-Tests that reads of all keys, such as KEYS, give the same results when they run in small steps.
-
-Between the steps, a server can do other work. ``Dictionary`` is the key-value state machine,
-``FirstDictionary`` is its version 1, and ``at`` sets its clock. Our command GETPREFIX reads the
-keys with a prefix.
-"""
+"""Tests that reads of all keys, such as KEYS, give the same results if they run in small steps."""
 
 from collections.abc import Generator
 from typing import TypeVar

@@ -1,9 +1,4 @@
-"""
-Tests that a large request behaves like any other, although it is encoded and hashed in chunks.
-
-``measure_if_large`` wraps it in a ``LargeRequest``, which caches its size and keys. The digest is
-the checksum by which servers compare their states.
-"""
+"""A large request behaves like any other, although it is encoded and hashed in chunks."""
 
 from itertools import chain
 

@@ -1,10 +1,4 @@
-"""
-Tests that a replica applies links in order and once, whether from votes or from a snapshot.
-
-Each event returns an outbox of effects. ``Founding`` is link 0, ``Nothing`` is a no-op link, and
-``paxos.wish`` is the value that the server wants to propose. A session records a client's newest
-write; sessions below link ``forgotten_before`` may have been evicted.
-"""
+"""Tests that a replica applies links in order and once, whether from votes or from a snapshot."""
 
 import pytest
 from tests.chain.support import (

@@ -1,10 +1,4 @@
-"""
-Tests ``apply_link``, which applies a decided link to the state, each request at most once.
-
-A session records a client's newest write and its result. Sessions below link ``forgotten_before``
-may have been evicted. A request's ``since`` is the link that was in progress when it was first
-sent. The charter holds the members and the replicated settings (rules).
-"""
+"""Tests ``apply_link``, which applies a decided link to the state, each request at most once."""
 
 from dataclasses import replace
 from typing import ClassVar

@@ -1,9 +1,4 @@
-"""
-Tests that the value in a lock's key keeps its format, on which replays of old links depend.
-
-The field "hold" is the id of an acquisition. FLUSHDB revokes a lock by renaming it to "lost". The
-field "token" is the fencing token.
-"""
+"""Tests that the value in a lock's key keeps its format, on which replays of old links depend."""
 
 import doctest
 import json

@@ -2,12 +2,8 @@
 Tests the state machine's commands for locks with a wait queue.
 
 For the lock ``k``, the key ``k#line`` lists the waiters. Each live waiter has an expiring queue
-entry, ``k#line/<name>``, and watches a wake-up key under ``k#bell/``. In a lock's value, "hold" is
-the id of the acquisition. An ATTACHED entry expires together with another key. A lock with a
-counter for fencing tokens, ``k#token``, is never handed straight to a waiter.
-
-ACQUIRE and RELEASE are the current commands. Older clients use LOCK and UNLOCK, which keep the key
-of a free lock. CLAIM assigns an item of a job queue to a worker.
+entry, ``k#line/<name>``, and watches a wake-up key under ``k#bell/``. A lock with a counter for
+fencing tokens, ``k#token``, is never handed straight to a waiter.
 """
 
 from typing import Any

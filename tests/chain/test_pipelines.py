@@ -1,12 +1,4 @@
-"""
-Tests pipelines and transactions: several commands that are packed into one replicated request.
-
-``PipelinedMachine`` adds them to a state machine. A transaction begins with conditions, such as
-``EXPECT``: a read must still return a result with the same hash (fingerprint).
-
-``refusal`` returns a command's validation error, ``dated`` adds the Unix time, ``bounded`` adds a
-size limit, and ``forms`` is the command table. ``FirstRegister`` holds one value without a key.
-"""
+"""Tests pipelines and transactions: several commands packed into one replicated request."""
 
 from collections.abc import Sequence
 

@@ -1,12 +1,7 @@
 """
-Tests how the replica's base class queues client requests (updates) and proposes them.
+Tests how the replica's base class queues updates and proposes them.
 
-``ManualReplica`` is server A with only that class, which never starts the first Paxos round by
-itself. Each event returns an outbox of effects. The commands have no key: the state is one value.
-
-``paxos.wish`` is the value that the server wants to propose, ``instance`` is its link in progress,
-and ``votes_from`` is the first link on which it may vote. Client sessions below link
-``forgotten_before`` may have been evicted, so older requests cannot be checked for duplicates.
+The base class never starts the first Paxos round by itself.
 """
 
 import pytest

@@ -1,10 +1,4 @@
-"""
-Tests the quota, which refuses exactly those writes that would make the state too large.
-
-The quota is one of the replicated settings (``Rules``) in the cluster's configuration
-(``charter``); 0 disables it. Both built-in state machines, "dictionary" and "register", execute
-Redis commands. An ``Update`` is a client's request, first sent while link *since* was in progress.
-"""
+"""Tests the quota, which refuses exactly those writes that would make the state too large."""
 
 from dataclasses import replace
 from typing import Any, ClassVar

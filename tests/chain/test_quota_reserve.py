@@ -4,8 +4,6 @@ Tests the reserve: space beyond the storage quota that lets workers drain a full
 Workers must write before they can delete, so they may use the reserve, while producers may not.
 Version 7 of the state machine classifies requests itself. In later versions, the receiving server
 does so in a dry run, and injects the allowed bytes into the request as an argument.
-
-A snapshot's ``tally`` returns the state with its size.
 """
 
 import pickle

@@ -1,10 +1,4 @@
-"""
-Tests the register: a state machine with one value that needs no key, plus a key-value store.
-
-``FirstRegister`` and ``FirstDictionary`` are the machines of the first release. A chain of that
-release is upgraded when it gets its first charter: the members and replicated settings (rules).
-``founding`` is link 0. ``refusal`` returns a validation error, and ``forms`` is the command table.
-"""
+"""Tests the register, and its upgrade from the first release."""
 
 import pytest
 from hypothesis import given

@@ -1,9 +1,4 @@
-"""
-Tests how the stored log saves space by merging consecutive renewals of the master's lease.
-
-A lease's ``bid`` is normally a random id. In a merged link, it holds the number of renewals.
-``Nothing`` is a no-op link.
-"""
+"""Tests how the stored log saves space by merging consecutive renewals of the master's lease."""
 
 import pytest
 

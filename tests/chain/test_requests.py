@@ -1,8 +1,4 @@
-"""
-Tests request ids, the register (a state machine for one value), and the stored chain id.
-
-A ``birth`` is a server's incarnation id.
-"""
+"""Tests request ids, the register, and the stored chain id."""
 
 from tests.chain.support import CHAIN_ID, stored_state
 

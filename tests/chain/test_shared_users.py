@@ -1,9 +1,4 @@
-"""
-Tests how the file of user accounts is stored in the charter, the replicated configuration.
-
-``since`` is the link of the charter's last change, ``Rules`` are the replicated settings, and a
-``birth`` is an incarnation id.
-"""
+"""Tests how the file of user accounts is stored in the charter."""
 
 from multipaxos.machines.charter import (
     Charter,

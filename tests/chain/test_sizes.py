@@ -1,9 +1,4 @@
-"""
-Tests the size limits on results and values, which must fit into a message.
-
-A session keeps a client's last result for retries. The charter is the replicated cluster
-configuration.
-"""
+"""Tests the size limits on results and values, which must fit into a message."""
 
 import json
 from collections.abc import Sequence

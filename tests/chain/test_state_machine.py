@@ -1,11 +1,4 @@
-"""
-Tests the state machine interface, its JSON encoding, and the wrapper for users' machines.
-
-The wrapper, ``GuardedMachine``, turns exceptions and invalid return values into error results. A
-machine's ``forms`` are its command table, ``refusal`` returns a validation error, ``bounded`` adds
-a size limit to a command, and ``changes`` lists what to report to watchers. A keyed machine's state
-is a map, of which only the keys that a command names are saved.
-"""
+"""Tests the state machine interface, its JSON encoding, and the wrapper for users' machines."""
 
 from collections.abc import Callable
 from enum import StrEnum

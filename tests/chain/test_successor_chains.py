@@ -1,13 +1,4 @@
-"""
-Tests the id and first link number of a successor: a chain that replaces a lost chain.
-
-A forced recovery after quorum loss, or a restore from a backup, creates a successor. Its link
-numbers start at the time in microseconds, and its id keeps the original's prefix, the origin. A
-copy (a backup restored as an independent cluster) gets a new origin, and replaces nothing.
-
-``Founding`` is link 0, with the initial members (``founders``). ``IAmAt`` is a position report:
-``birth`` and ``asked_in`` are incarnation ids, and ``newborn`` means that the peer knows no chain.
-"""
+"""Tests the id and first link number of a successor chain."""
 
 import re
 from dataclasses import replace

@@ -1,10 +1,4 @@
-"""
-Tests the lossless encoding of clients' bytes as strings, which states and messages hold.
-
-``text_of`` escapes each invalid UTF-8 byte as a private-use character. ``value_from_bytes`` uses
-base64 for binary data. ``as_text`` and ``as_value`` convert between the two forms, and ``bytes_of``
-decodes both.
-"""
+"""Tests the lossless encoding of clients' bytes as strings, which states and messages hold."""
 
 import json
 

@@ -1,10 +1,4 @@
-"""
-Tests upgrades of a state machine: all servers switch to the new version at the same link.
-
-The version is a replicated setting (a rule) in the cluster's configuration (the charter). A
-machine's ``earlier`` is its previous version, ``upgraded`` converts that version's state, and
-``forms`` is its command table. ``founding`` is link 0.
-"""
+"""Tests upgrades of a state machine: all servers switch to the new version at the same link."""
 
 from typing import ClassVar
 

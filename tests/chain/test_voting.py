@@ -1,10 +1,4 @@
-"""
-Tests a replica as a Paxos acceptor: its replies, and when it must not vote.
-
-The replica is server A, and messages come from B by default. Each event returns an outbox of
-effects. A server that has lost its disk votes only from link ``votes_from`` on. Proposal number 1
-is reserved for the master, which may skip phase 1 with it.
-"""
+"""Tests a replica as a Paxos acceptor: its replies, and when it must not vote."""
 
 import pytest
 from tests.chain.support import (

@@ -1,10 +1,4 @@
-"""
-Tests that a queued request (update) survives session evictions, and is applied at most once.
-
-Sessions detect duplicates, but those below link ``forgotten_before`` may have been evicted. An
-update's ``since`` is the earliest link that could hold it. If that is too old, the outcome is
-FORGOTTEN (unknown). ``mark_held`` marks updates as blocked by a Lua script.
-"""
+"""Tests that a queued update survives session evictions, and is applied at most once."""
 
 from tests.chain.support import ManualReplica, link_with_updates, make_request_id, write_update
 

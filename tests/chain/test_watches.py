@@ -2,8 +2,6 @@
 Tests conflict detection for Redis's WATCH, which uses a bounded history of writes.
 
 The history may overestimate the link in which a key was last written, but never underestimate it.
-``skip_to`` skips links, as after a snapshot. Writes up to link ``forgotten_until`` may have been
-evicted from the history.
 """
 
 from random import Random

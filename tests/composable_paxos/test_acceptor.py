@@ -1,8 +1,4 @@
-"""
-The single-decree Paxos acceptor: its replies and its durable state.
-
-``LOWEST`` is the proposal id below all others, and stands for "none yet".
-"""
+"""The single-decree Paxos acceptor: its replies and its durable state."""
 
 import pytest
 

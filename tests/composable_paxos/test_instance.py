@@ -1,9 +1,4 @@
-"""
-``PaxosInstance``: one server's proposer, acceptor and learner for a single Paxos decision.
-
-The three roles share the proposal numbers that they have seen. ``LOWEST`` is the proposal id below
-all others, and stands for "none yet". A ``Resolution`` reports that a value is chosen.
-"""
+"""``PaxosInstance``: one server's proposer, acceptor and learner for a single Paxos decision."""
 
 import pytest
 

@@ -1,8 +1,4 @@
-"""
-The single-decree Paxos learner, which counts each acceptor's highest-numbered acceptance.
-
-It returns a ``Resolution`` (the chosen value) once a quorum has accepted the same proposal.
-"""
+"""The single-decree Paxos learner, which counts each acceptor's highest-numbered acceptance."""
 
 from composable_paxos import LOWEST, Accepted, Learner, ProposalID, Quorums, Resolution
 

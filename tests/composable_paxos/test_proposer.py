@@ -1,9 +1,4 @@
-"""
-The single-decree Paxos proposer: round numbers, promises, refusals (nacks) and value choice.
-
-``wish`` is the proposer's preferred value, which it proposes unless a promise reports an accepted
-value. ``LOWEST`` is the proposal id below all others, and stands for "none yet".
-"""
+"""The single-decree Paxos proposer: round numbers, promises, refusals (nacks) and value choice."""
 
 import pytest
 

@@ -2,9 +2,8 @@
 A simulated cluster for the regression tests of the original's defects.
 
 "The original" is the example program of "Understanding Paxos", on which this project is based.
-Strategies are the mixins from which ``compose`` builds a replica class. ``replay`` catches a peer
-up link by link, and ``brevity`` sends acceptances only to the proposer. The cluster replicates a
-single value, so GET and SET take no key.
+
+The cluster replicates a single value, so GET and SET take no key.
 """
 
 from dataclasses import replace

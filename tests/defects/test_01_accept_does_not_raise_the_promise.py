@@ -1,9 +1,4 @@
-"""
-Defect 1 of the original: accepting a higher proposal did not raise the saved promise.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based. With
-``manual=True``, the simulated network holds each message until the test delivers it.
-"""
+"""Defect 1 of the original: accepting a higher proposal did not raise the saved promise."""
 
 from tests.defects.support import RecordingCluster, chosen_link
 

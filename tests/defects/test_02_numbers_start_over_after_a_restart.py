@@ -1,9 +1,7 @@
 """
 Defect 2 of the original: a restarted proposer reused its proposal numbers for other values.
 
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-Here, number 1 is reserved for the master, which skips phase 1 with it. With ``manual=True``, the
-simulated network holds each message until the test delivers it.
+Here, number 1 is reserved for the master, which skips phase 1 with it.
 """
 
 from collections import defaultdict

@@ -1,9 +1,4 @@
-"""
-Defect 3 of the original: milliseconds were passed where seconds were expected.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based. With
-``manual=True``, the simulated network holds each message until the test delivers it.
-"""
+"""Defect 3 of the original: milliseconds were passed where seconds were expected."""
 
 from dataclasses import fields
 from pathlib import Path

@@ -1,9 +1,4 @@
-"""
-Defect 4 of the original: retransmission continued after its Paxos instance was decided.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-Strategies are the mixins from which ``compose`` builds a replica class.
-"""
+"""Defect 4 of the original: retransmission continued after its Paxos instance was decided."""
 
 import pytest
 from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster

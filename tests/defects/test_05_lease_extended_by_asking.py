@@ -1,10 +1,4 @@
-"""
-Defect 5 of the original: a master extended its lease as soon as it requested the renewal.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-``trusting()`` lists the servers that consider their own master lease valid. A master does so for
-``held_lease_seconds``, and renews the lease by proposing another ``NewMaster`` link.
-"""
+"""Defect 5 of the original: a master extended its lease as soon as it requested the renewal."""
 
 import pytest
 from tests.defects.support import WITH_MASTER, RecordingCluster
@@ -17,7 +11,7 @@ from multipaxos.composition import compose
 @pytest.mark.parametrize("seed", range(3))
 def test_asking_for_a_renewal_extends_no_lease(seed: int) -> None:
     """The original restarted its lease timer even without a reply, and had two masters for 9 s."""
-    replica_class = compose(WITH_MASTER)  # Combines the protocol's mixins.
+    replica_class = compose(WITH_MASTER)
     cluster = RecordingCluster(seed=seed, replica_class=replica_class)
     cluster.start()
     old_master = cluster.wait_for_master()

@@ -1,10 +1,4 @@
-"""
-Defect 6 of the original: the promise that lets a master skip phase 1 was not saved.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based. With
-``manual=True``, the simulated network holds each message until the test delivers it. ``Nothing`` is
-a no-op link. ``compose`` builds a replica class from mixins.
-"""
+"""Defect 6 of the original: the promise that lets a master skip phase 1 was not saved."""
 
 import pytest
 from tests.defects.support import WITH_MASTER, RecordingCluster

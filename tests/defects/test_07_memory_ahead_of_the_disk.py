@@ -1,10 +1,4 @@
-"""
-Defect 7 of the original: after a failed save, a server continued with its unsaved state.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based. With
-``manual=True``, the simulated network holds each message until the test delivers it. ``birth`` is a
-server's incarnation id. ``Register`` is the state machine.
-"""
+"""Defect 7 of the original: after a failed save, a server continued with its unsaved state."""
 
 import resource
 from collections.abc import Iterator

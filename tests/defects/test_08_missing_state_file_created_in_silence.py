@@ -1,9 +1,8 @@
 """
 Defect 8 of the original: a server silently recreated a missing state file, and voted at once.
 
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-Here, such a server asks its peers for their positions (``WhereAreYou``). It votes only from the
-link ``votes_from`` on, after the chain has admitted its new incarnation id (``birth``).
+Here, such a server asks its peers for their positions. It votes only after the chain has admitted
+its new incarnation.
 """
 
 from pathlib import Path

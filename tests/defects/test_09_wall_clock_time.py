@@ -1,9 +1,7 @@
 """
 Defect 9 of the original: leases and timers used the wall clock, which can jump.
 
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-Here, they use the time since boot. A simulated server's ``gate`` defers its timers while it is
-paused.
+Here, they use the time since boot.
 """
 
 import time
@@ -79,7 +77,6 @@ def test_boot_time_is_no_wall_clock() -> None:
 
 def test_a_follower_waits_out_the_whole_lease_after_its_clock_was_reset() -> None:
     """A reboot resets the clock to zero, so a saved time would be meaningless."""
-    # `compose` builds a replica class from mixins, here with those for a master and its lease.
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
     cluster.start_with_elected_master("A")
     cluster.start()

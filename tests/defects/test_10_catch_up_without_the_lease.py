@@ -1,11 +1,4 @@
-"""
-Defect 10 of the original: a server that caught up did not learn of the master's lease.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based. A
-lagging server sends ``Sync``, and gets a snapshot in a ``CatchUp``. ``trusting()`` lists the
-servers that consider their own master lease valid. With ``manual=True``, the simulated network
-holds each message until the test delivers it.
-"""
+"""Defect 10 of the original: a server that caught up did not learn of the master's lease."""
 
 import pytest
 from tests.defects.support import SNAPSHOT_CATCH_UP_WITH_MASTER, RecordingCluster

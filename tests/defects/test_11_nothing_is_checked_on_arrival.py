@@ -1,13 +1,8 @@
 """
 Defect 11 of the original: a sender was identified by its port, and no message was validated.
 
-"The original" is the example program of "Understanding Paxos", on which this project is based.
 Here, even without authentication, each envelope names its cluster and chain, the sender must match
 the address, and numbers must be in range.
-
-``Founding`` is link 0, which lists the initial members with their incarnation ids (births), and the
-replicated settings (``Rules``). ``Nothing`` is a no-op link. ``Sync`` asks a peer for missed links,
-and ``CatchUp`` carries a snapshot.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,10 +1,4 @@
-"""
-Defect 12 of the original: a value that fit an Accept, but not a Promise, stalled the cluster.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-``Founding`` is link 0, which lists the initial members. An ``Update`` is a client's request,
-and ``bid`` identifies an election.
-"""
+"""Defect 12 of the original: a value that fit an Accept, but not a Promise, stalled the cluster."""
 
 from typing import Any
 

@@ -1,11 +1,4 @@
-"""
-Defect 13 of the original: writes vanished, as it had no queue, replies or request ids.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-Strategies are the mixins from which ``compose`` builds a replica class. ``weather=ROUGH`` selects
-an unreliable network. ``trusting()`` lists the servers that consider their own master lease valid.
-A lagging server sends ``Sync``, and gets a snapshot in a ``CatchUp``.
-"""
+"""Defect 13 of the original: writes vanished, as it had no queue, replies or request ids."""
 
 import pytest
 from tests.defects.support import (

@@ -1,9 +1,4 @@
-"""
-Defect 14 of the original: each client request restarted the round, so a flood caused livelock.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-Strategies are the mixins from which ``compose`` builds a replica class.
-"""
+"""Defect 14 of the original: each request restarted the round, so a flood caused livelock."""
 
 import pytest
 from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster

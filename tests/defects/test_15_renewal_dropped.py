@@ -1,10 +1,4 @@
-"""
-Defect 15 of the original: a master dropped its lease renewal while a write was pending.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-``weather`` is the simulator's network model. ``trusting()`` lists the servers that consider their
-own master lease valid. A master does so for ``held_lease_seconds``.
-"""
+"""Defect 15 of the original: a master dropped its lease renewal while a write was pending."""
 
 from functools import partial
 from itertools import pairwise
@@ -20,7 +14,6 @@ SLOW_NETWORK = NetworkModel(delay_seconds_min=0.02, delay_seconds_max=0.04)
 
 @pytest.mark.slow
 def test_a_busy_master_renews_its_lease() -> None:
-    # compose() builds a replica class from mixins, here including master election.
     cluster = RecordingCluster(replica_class=compose(WITH_MASTER), weather=SLOW_NETWORK)
     cluster.start()
     master = cluster.wait_for_master()

@@ -1,10 +1,4 @@
-"""
-Defect 16 of the original: switching ``--master`` with a value in flight stalled the chain.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-Strategies are the mixins from which ``compose`` builds a replica class. ``trusting()`` lists the
-servers that consider their own master lease valid.
-"""
+"""Defect 16 of the original: switching ``--master`` with a value in flight stalled the chain."""
 
 import pytest
 from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster, chosen_link

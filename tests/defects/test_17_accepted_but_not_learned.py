@@ -1,9 +1,7 @@
 """
 Defect 17 of the original: a value accepted but not learned before a full restart got stuck.
 
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-Here, an acceptor finishes the round itself after ``takeover_seconds``. Strategies are the mixins
-from which ``compose`` builds a replica class.
+Here, an acceptor finishes the round itself after ``takeover_seconds``.
 """
 
 import pytest

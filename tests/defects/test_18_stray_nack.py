@@ -1,10 +1,4 @@
-"""
-Defect 18 of the original: a stray Nack made an idle server send Prepares forever.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-``LOWEST`` is the proposal id that stands for "none yet", and ``instance`` is a link's number. With
-``manual=True``, the simulated network holds each message until the test delivers it.
-"""
+"""Defect 18 of the original: a stray Nack made an idle server send Prepares forever."""
 
 import pytest
 from tests.defects.support import RecordingCluster

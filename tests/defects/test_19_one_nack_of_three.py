@@ -1,9 +1,4 @@
-"""
-Defect 19 of the original: one Nack among three acceptors ended a round, and old Nacks counted.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based. With
-``manual=True``, the simulated network holds each message until the test delivers it.
-"""
+"""Defect 19 of the original: one Nack of three ended a round, and old Nacks counted."""
 
 from tests.defects.support import RecordingCluster, chosen_link
 

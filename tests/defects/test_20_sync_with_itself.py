@@ -1,8 +1,7 @@
 """
-Defect 20 of the original: a server could sync with itself, and a lagging proposer got no reply.
+Defect 20 of the original: two problems with catching up.
 
-"The original" is the example program of "Understanding Paxos", on which this project is based. A
-server periodically sends ``Sync`` to a peer, which replies with any missed links in ``Decided``.
+A server could sync with itself, and a lagging proposer got no reply.
 """
 
 import pytest

@@ -1,9 +1,4 @@
-"""
-Defect 21 of the original: one failed send stopped a server's timers permanently.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based. An
-``Update`` is a client's request, and its ``since`` is the earliest link that could contain it.
-"""
+"""Defect 21 of the original: one failed send stopped a server's timers permanently."""
 
 from typing import Any
 

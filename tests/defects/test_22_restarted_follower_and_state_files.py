@@ -3,10 +3,6 @@ Defect 22 of the original: three problems with restarts.
 
 A restarted follower did not know the live master, and competed with it. An empty state file
 prevented the start. Two processes could share one state file.
-
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-Strategies are the mixins from which ``compose`` builds a replica class. ``trusting()`` lists the
-servers that consider their own master lease valid. ``birth`` is a server's incarnation id.
 """
 
 import resource

@@ -1,10 +1,7 @@
 """
-Defect 23 of the original: fixed server names, no history, no reads, None compared with numbers.
+Defect 23 of the original: its limits.
 
-"The original" is the example program of "Understanding Paxos", on which this project is based.
-Strategies are the mixins from which ``compose`` builds a replica class. With ``founded=False``, the
-servers must first agree on link 0, the ``Founding``. ``Nothing`` is a no-op link. ``birth`` is a
-server's incarnation id.
+It had fixed server names, no history and no reads, and it compared None with numbers.
 """
 
 from pathlib import Path

@@ -1,8 +1,7 @@
 """
 A single-decree Paxos cluster for tests, which deliver, duplicate or drop each message manually.
 
-A server's *uid* is its one-letter name. A ``Resolution`` is a learner's finding that a value is
-chosen.
+A value named "wish of A" is the value that A itself wants to propose.
 """
 
 from dataclasses import dataclass, field
@@ -76,6 +75,8 @@ class History:
 class Cluster:
     """
     A :class:`PaxosInstance` for each server, the messages in flight, and the history.
+
+    A message between two servers stays in flight until the test delivers it.
 
     A server's messages to itself arrive at once, so its own acceptor has promised a number before
     any other server receives the Prepare. The acceptor's state counts as saved after every step,

@@ -2,8 +2,7 @@
 The safety invariants of single-decree Paxos, checked against a test cluster's history.
 
 Section numbers and the names P2b and P2c refer to Lamport's "Paxos Made Simple". A proposal is
-*issued* once its Accept request is sent. A *resolution* is a learner's finding that a value is
-chosen.
+*issued* once its Accept request is sent.
 """
 
 import itertools

@@ -1,10 +1,4 @@
-"""
-Tests of "Paxos Made Simple", section 2.1: the safety requirements and the failure model.
-
-``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
-test delivers them; ``deliver_all("AB")`` delivers only those between A and B. A value named "wish
-of A" is the value that A itself wants to propose.
-"""
+"""Tests of "Paxos Made Simple", section 2.1: the safety requirements and the failure model."""
 
 from tests.paper.cluster import Cluster
 from tests.paper.invariants import check_all_invariants

@@ -1,13 +1,4 @@
-"""
-Tests of "Paxos Made Simple", section 2.2: the requirements P1 to P2c, and the two phases.
-
-``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
-test delivers them; ``deliver_all("AB")`` delivers only those between A and B. A value named "wish
-of A" is the value that A itself wants to propose.
-
-``LOWEST`` is below all proposal numbers, and stands for "none". ``note_proposal`` makes a server's
-next proposal number exceed the given number.
-"""
+"""Tests of "Paxos Made Simple", section 2.2: the requirements P1 to P2c, and the two phases."""
 
 import pytest
 from tests.paper.cluster import Cluster

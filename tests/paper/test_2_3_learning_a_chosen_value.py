@@ -1,10 +1,4 @@
-"""
-Tests of "Paxos Made Simple", section 2.3: how the chosen value is learned.
-
-``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
-test delivers them; ``deliver_all("AB")`` delivers only those between A and B.
-``check_resolved_means_chosen`` asserts that every learned value was chosen.
-"""
+"""Tests of "Paxos Made Simple", section 2.3: how the chosen value is learned."""
 
 from tests.paper.cluster import Cluster
 from tests.paper.invariants import check_resolved_means_chosen

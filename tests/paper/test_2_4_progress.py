@@ -1,10 +1,4 @@
-"""
-Tests of "Paxos Made Simple", section 2.4: progress, and how competing proposers prevent it.
-
-``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
-test delivers them; ``deliver_all("AB")`` delivers only those between A and B. ``note_proposal``
-makes a server's next proposal number exceed the given number.
-"""
+"""Tests of "Paxos Made Simple", section 2.4: progress, and how competing proposers prevent it."""
 
 from tests.paper.cluster import Cluster
 from tests.paper.invariants import check_all_invariants

@@ -1,11 +1,4 @@
-"""
-Tests of "Paxos Made Simple", section 2.5: roles, unique numbers, and stable storage.
-
-``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
-test delivers them; ``deliver_all("AB")`` delivers only those between A and B. A value named "wish
-of A" is the value that A itself wants to propose. ``LOWEST`` is below all proposal numbers, and
-stands for "none". "1.A" is proposal number 1 of server A.
-"""
+"""Tests of "Paxos Made Simple", section 2.5: roles, unique numbers, and stable storage."""
 
 import pytest
 from tests.paper.cluster import Cluster

@@ -4,9 +4,6 @@ Tests of "Paxos Made Simple", section 3: a leader need not run phase 1 for each 
 Here the leader owns a reserved proposal number, and starts with phase 2. This is safe under two
 conditions. First, nobody else uses that number or a lower one. Second, the leader uses it for only
 one value.
-
-``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
-test delivers them; ``deliver_all("AB")`` delivers only those between A and B.
 """
 
 import pytest

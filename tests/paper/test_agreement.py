@@ -4,9 +4,6 @@ Randomized tests of single-decree Paxos' safety ("Paxos Made Simple", 2.1 and 2.
 Messages "can take arbitrarily long to be delivered, can be duplicated, and can be lost", and
 servers may restart. All invariants are checked after every step. The injected bugs at the end show
 that the checks can fail.
-
-A value named "wish of A" is the value that A itself wants to propose. ``LOWEST`` is below all
-proposal numbers, and stands for "none".
 """
 
 import dataclasses

@@ -3,10 +3,6 @@ Tests of Flexible Paxos (Howard, Malkhi, Spiegelman, 2016).
 
 "Paxos Made Simple" uses majorities, but its proof only needs each phase 1 quorum to intersect each
 phase 2 quorum.
-
-``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
-test delivers them; ``deliver_all("AB")`` delivers only those between A and B. ``history.issued``
-lists the Accept requests that were sent.
 """
 
 import itertools

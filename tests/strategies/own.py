@@ -1,9 +1,7 @@
 """
-Sample user-defined strategies (mixins of the replica), which tests load as ``module:Class``.
+Sample user-defined strategies, which tests load as ``module:Class``.
 
-Many are invalid on purpose. ``Strategy(inside=...)`` places a mixin after the named strategy in the
-method resolution order. ``whose_turn`` returns the server that should propose. The explorer is the
-model checker. ``needs`` names the built-in strategies that a mixin requires.
+Many are invalid on purpose.
 """
 
 from typing import Any, ClassVar
@@ -56,7 +54,7 @@ class Unhurried(BaseReplicatedValue):
 
     @override
     def next_link(self) -> Link | None:
-        # Never delay link 0 (the founding), which bootstraps the cluster.
+        # Never delay the founding.
         return super().next_link() if self.has_waited or self.founding is None else None
 
     @override

@@ -1,9 +1,7 @@
 """
-A sample user-defined strategy (a mixin of the replica) with its own messages and timer.
+A sample user-defined strategy with its own messages and timer.
 
 Like Raft's pre-vote, it polls the peers before it starts a round.
-
-``instance`` is the number of the link in progress. Messages and timers are dispatched by name.
 """
 
 from dataclasses import dataclass

@@ -1,8 +1,4 @@
-"""
-Helpers that start and inspect simulated clusters, for tests of strategies (replica mixins).
-
-In the simulator, ``founded`` skips the bootstrap and ``trusting()`` lists the lease holders.
-"""
+"""Helpers that start and inspect simulated clusters, for tests of strategies."""
 
 from collections import Counter
 
@@ -58,7 +54,7 @@ def result_of(call: ClientCall) -> Result:
 
 
 def current_link_numbers(cluster: SimulatedCluster) -> list[int]:
-    """Return the number of the link (Paxos instance) that each running server is deciding."""
+    """Return the number of the link that each running server is deciding."""
     return [server.replica.instance for server in cluster.live()]
 
 

@@ -1,11 +1,4 @@
-"""
-The "batching" strategy (a mixin of the replica) packs queued client requests into one link.
-
-The requests ("updates") keep their order. The size limit adapts to how long recent links took.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. ``paxos.wish`` is the value that a server wants to propose.
-"""
+"""The "batching" strategy packs queued client requests into one link."""
 
 import pytest
 from tests.chain.support import (

@@ -1,13 +1,4 @@
-"""
-The "brevity" strategy (a mixin of the replica) makes the proposer the distinguished learner.
-
-Acceptors reply only to the proposer, and omit the value. The proposer piggybacks the chosen
-proposal id on its next message, as ``decided_by``. If ``Timer.TELL`` fires first, it sends a
-``Sync`` (a position report) for that purpose.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. ``instance`` is a link number, and the founding is link 0.
-"""
+"""The "brevity" strategy makes the proposer the distinguished learner."""
 
 import pytest
 from tests.chain.support import (

@@ -1,10 +1,4 @@
-"""
-The catalogue of deliberate bugs, which teach the protocol and test the checkers.
-
-A bug is injected as a mixin of the replica (like the regular features, the strategies), as changed
-Paxos roles or quorums, or by a patch (``plant``). ``culprit`` is the faulty code, ``met`` says
-where the bug occurs in practice, and ``shortest`` lists its shortest counterexamples.
-"""
+"""The catalogue of deliberate bugs, which teach the protocol and test the checkers."""
 
 import pytest
 

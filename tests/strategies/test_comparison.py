@@ -1,10 +1,4 @@
-"""
-The "comparison" strategy (a mixin of the replica) detects diverged states by their digests.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap. The charter is
-the replicated membership and settings.
-"""
+"""The "comparison" strategy detects diverged states by their digests."""
 
 from dataclasses import replace
 

@@ -1,14 +1,4 @@
-"""
-The "courtesy" strategy (a mixin of the replica) keeps optimized servers compatible.
-
-With the "brevity" strategy, acceptors reply only to the proposer, and omit the value. A peer that
-runs textbook Paxos (``speaks_plainly``) needs every acceptance in full.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap, ``equipment``
-configures individual servers, and ``trusting()`` lists the lease holders. The "sync" strategy lets
-lagging servers catch up.
-"""
+"""The "courtesy" strategy keeps optimized servers compatible with textbook peers."""
 
 import pytest
 from tests.chain.support import (

@@ -1,12 +1,4 @@
-"""
-The timers, helper methods and guards for user-defined strategies (mixins of the replica).
-
-The sample strategy ``Unhurried`` delays proposals until its timer ``LATER`` fires. ``take_later``
-queues a message for the server itself, and ``become_stranger`` makes the server give up its vote.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects.
-"""
+"""The timers, helper methods and guards for user-defined strategies."""
 
 import copy
 import pickle

@@ -1,14 +1,7 @@
 """
 Disaster recovery after the loss of a majority, like etcd's ``--force-new-cluster``.
 
-``go_on_alone`` makes a survivor the sole member of a successor chain, whose link numbers start at
-the current time in microseconds. Servers of the old chain must halt when they learn of it.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap and
-``equipment`` configures individual servers. The charter is the replicated membership and settings,
-the founding is link 0, and a birth is a server's incarnation id. ``NON_TEXTBOOK_GROUP`` stands for
-all optimizations among the strategies, the mixins from which ``compose`` builds a replica's class.
+Servers of the old chain must halt when they learn of the successor.
 """
 
 from dataclasses import replace

@@ -1,16 +1,4 @@
-"""
-The "expiry" strategy (a mixin of the replica) removes expired keys through the chain.
-
-Links record the elapsed time (``passed``), so all servers expire a key at the same link. ``TIE a
-anchor ...`` attaches the key ``a`` to the lease key ``anchor``, as with etcd's leases.
-``machine.ends`` scans a state for its expiring keys. Large collections are stored in pages, which
-are freed gradually.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap. The charter is
-the replicated membership and settings ("rules") and ``paxos.wish`` is the value that a server wants
-to propose.
-"""
+"""The "expiry" strategy removes expired keys through the chain."""
 
 from dataclasses import replace
 from random import Random

@@ -1,12 +1,7 @@
 """
 The fast path (``Express``) has the same effects as the general code that it bypasses.
 
-The general code consists of strategies, which are mixins of the replica. ``DifferentialDriver``
-also gives each event to a reference replica without the fast path, and compares the states and the
-outboxes (saves, messages, replies and timers). ``has_open_window`` enables pipelining.
-
-The fault levels rise from "none" through "calm" and "rough" to "cruel". In the simulator,
-``founded`` skips the bootstrap and ``weather`` is the network model.
+``DifferentialDriver`` compares the two at each event.
 """
 
 import inspect

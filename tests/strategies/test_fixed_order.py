@@ -1,12 +1,4 @@
-"""
-The "fixed-order" strategy (a mixin of the replica) picks a leader without elections.
-
-The first live server proposes, and the other servers forward requests to it.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap. The charter is
-the replicated membership and settings. A bid is a proposal to become or stay master.
-"""
+"""The "fixed-order" strategy picks a leader without elections."""
 
 import pytest
 from tests.chain.support import (

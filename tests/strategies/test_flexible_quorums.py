@@ -1,11 +1,8 @@
 """
-The "flexible-quorums" strategy (a mixin of the replica) bootstraps with Flexible Paxos.
+The "flexible-quorums" strategy bootstraps with Flexible Paxos.
 
 Two acceptances decide a link, and all servers but one must promise. A quorum size of 0 means a
 majority.
-
-In the simulator, ``founded`` skips the bootstrap. The charter is the replicated membership and
-settings ("rules").
 """
 
 import pytest

@@ -1,14 +1,4 @@
-"""
-The "group-commit" strategy (a mixin of the replica) saves votes at once and decisions later.
-
-A decided link is saved with the next vote, or when ``Timer.SETTLE`` fires. Messages and replies
-that do not depend on a save are sent before it.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``cut_at_save`` crashes a server at its next
-save. The charter is the replicated membership and settings, a birth is a server's incarnation id,
-and ``paxos.wish`` is the value that a server wants to propose.
-"""
+"""The "group-commit" strategy saves votes at once and decisions later."""
 
 from dataclasses import replace
 

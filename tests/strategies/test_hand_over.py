@@ -1,13 +1,4 @@
-"""
-Leadership transfer (hand-over) causes no outage, and never leaves two masters.
-
-The master probes its successor, which reports its position with ``IAmAt``. The master then gives up
-its lease, and proposes a link that makes the successor master.
-
-In the simulator, ``founded`` skips the bootstrap, ``equipment`` configures individual servers, and
-``trusting()`` lists the lease holders. The founding is link 0 and a birth is a server's incarnation
-id.
-"""
+"""Leadership transfer (hand-over) causes no outage, and never leaves two masters."""
 
 from dataclasses import replace
 

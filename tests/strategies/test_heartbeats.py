@@ -1,17 +1,4 @@
-"""
-The "heartbeats" strategy (a mixin of the replica) renews the master's lease without a link.
-
-An idle cluster therefore writes nothing. Followers offer this feature in reply to the probe
-``WhereAreYou``, then grant each ``RenewLease``. The fallback is a ``NewMaster`` link. The master
-alternates between the timers ``LEASE_LEFT`` and ``LEASE_RIGHT``; followers use ``FOREIGN_LEASE``.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap, ``weather`` is
-the network model, and ``equipment`` configures individual servers. The charter is the replicated
-membership and settings ("rules"), the founding is link 0, a birth is a server's incarnation id, a
-bid is a proposal to become or stay master, and ``paxos.wish`` is the value that a server wants to
-propose.
-"""
+"""The "heartbeats" strategy renews the master's lease without a link."""
 
 from dataclasses import replace
 

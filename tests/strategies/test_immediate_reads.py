@@ -1,11 +1,4 @@
-"""
-A master answers a read at once, unless a link in flight may change the result.
-
-The fast path (``Express``) does so under the lease, even during a background save.
-
-The fault levels rise from "none" through "calm" and "rough" to "cruel". In the simulator,
-``founded`` skips the bootstrap.
-"""
+"""A master answers a read at once, unless a link in flight may change the result."""
 
 from collections import Counter
 from dataclasses import replace
@@ -37,7 +30,7 @@ def with_slow_disks(run: RandomRun) -> RandomRun:
 
 def run_with_read_checks(seed: int, faults: str) -> Counter[str]:
     """Run a simulation, and compare local reads with the newest chosen state after each event."""
-    # "dictionary" is the key-value state machine, and `rate` is in requests per second.
+    # `rate` is in requests per second.
     plan = RunPlan(
         seed=seed, faults=faults, master=True, state="dictionary", founded=True, seconds=4, rate=20
     )
@@ -130,7 +123,6 @@ def test_a_master_that_ignores_the_keys_in_flight_is_caught(
 
 @pytest.mark.parametrize(
     "in_flight, answered",
-    # MULTIPAXOS RULES is the command for the replicated settings.
     [(("SET", "a", "1"), {"b"}), (("FLUSHALL",), set()), (("MULTIPAXOS", "RULES"), set())],
 )
 def test_reads_wait_for_a_link_that_may_change_their_result(

@@ -2,13 +2,7 @@
 A write at a follower takes one round trip, because the follower acts as a learner.
 
 The master sends its own vote to the follower whose client waits. With the follower's vote, that
-makes a quorum. Strategies are mixins of the replica; "express" is the fast path. ``AcceptEarly``
-and ``AcceptedEarly`` are the messages for pipelined links. In ``wan_cluster``, A is master.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``hurry`` fires a timer early and
-``cut_at_save`` crashes a server at its next save. The charter is the replicated membership and
-settings ("rules").
+makes a quorum.
 """
 
 from dataclasses import replace

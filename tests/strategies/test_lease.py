@@ -1,14 +1,4 @@
-"""
-The "lease" strategy (a mixin of the replica) is the follower's side of the master's lease.
-
-While ``Timer.FOREIGN_LEASE`` runs, a follower respects the lease: it does not propose, and votes
-only for the master. A ``NewMaster`` link starts or renews a lease. Proposal number 1 is reserved
-for the master.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``trusting()`` lists the lease holders. A bid
-is a proposal to become or stay master. ``paxos.wish`` is the value that a server wants to propose.
-"""
+"""The "lease" strategy is the follower's side of the master's lease."""
 
 from dataclasses import replace
 

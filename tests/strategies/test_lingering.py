@@ -1,12 +1,7 @@
 """
 Lingering: the master briefly delays a request for a held lock, to batch it with the next write.
 
-A lock handoff then takes one link. ``LOCK`` returns True, or the caller's position in the wait
-queue (``k#line``). ``DifferentialDriver`` compares the fast path ("express") with the general code,
-which consists of strategies (mixins of the replica).
-
-The fault levels rise from "none" through "calm" and "rough" to "cruel". In the simulator,
-``founded`` skips the bootstrap and ``weather`` is the network model.
+A lock handoff then takes one link.
 """
 
 from itertools import cycle

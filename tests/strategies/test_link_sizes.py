@@ -1,9 +1,4 @@
-"""
-Size limits: no request ("update"), batch or read result may outgrow a message between servers.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. ``paxos.wish`` is the value that a server wants to propose.
-"""
+"""Size limits: no update, batch or read result may outgrow a message between servers."""
 
 from typing import Any
 

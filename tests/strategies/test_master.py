@@ -1,16 +1,4 @@
-"""
-The "master" strategy (a mixin of the replica): elections, leases, and skipping phase 1.
-
-A ``NewMaster`` link elects a master or renews its lease. Proposal number 1 is reserved for the
-master, and needs no Prepare. Two timers alternate between the current lease and its renewal.
-``Timer.FOREIGN_LEASE`` times another server's lease.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap, ``weather`` is
-the network model, and ``trusting()`` lists the lease holders. A bid is a proposal to become or stay
-master; its field ``bid`` is a unique id. ``paxos.wish`` is the value that a server wants to
-propose.
-"""
+"""The "master" strategy: elections, leases, and skipping phase 1."""
 
 from functools import partial
 

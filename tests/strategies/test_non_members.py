@@ -1,12 +1,4 @@
-"""
-A removed server learns of its removal, but gets no later data and cannot submit requests.
-
-The tests run with several sets of strategies (mixins that add protocol features). ``audited``
-checks the servers' internal state, and ``ask_where`` requests a peer's position.
-
-In the simulator, ``founded`` skips the bootstrap and ``trusting()`` lists the lease holders. The
-charter is the replicated membership and settings and the founding is link 0.
-"""
+"""A removed server learns of its removal, but gets no later data and cannot submit requests."""
 
 from dataclasses import replace
 

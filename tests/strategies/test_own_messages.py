@@ -1,12 +1,7 @@
 """
-A user-defined strategy (a mixin of the replica) can declare messages as frozen dataclasses.
+A user-defined strategy can declare messages as frozen dataclasses.
 
-Dispatch, the wire format and tracing follow from the class. ``plain`` converts a message to JSON
-data for the trace. The sample strategy ``PreVoting`` sends ``PreVote``, and is answered with
-``Willing``.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects.
+Dispatch, the wire format and tracing follow from the class.
 """
 
 import inspect

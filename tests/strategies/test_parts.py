@@ -1,14 +1,4 @@
-"""
-The "parts" strategy (a mixin of the replica) transfers a large snapshot in chunks.
-
-A lagging server reports its position with ``Sync``. It gets the missing links (``Decided``, from
-the "replay" strategy), a whole snapshot (``CatchUp``), or chunk 0, after which it fetches the other
-chunks one by one. The sender keeps the snapshot until ``Timer.PINNED`` fires.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap and ``weather``
-is the network model. The founding is link 0 and a bid is a proposal to become or stay master.
-"""
+"""The "parts" strategy transfers a large snapshot in chunks."""
 
 import pytest
 from immutables import Map

@@ -1,19 +1,4 @@
-"""
-Tests of pipelining, the strategy (replica mixin) with which a master keeps several links in flight.
-
-A follower votes *early* on a link that it has not reached, on the condition that the link before it
-is decided with a given tag (unique id). The links in flight are the *window*. The master opens the
-window only if its probes measure a long round trip, and then paces its proposals.
-
-``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. ``paxos.wish`` is the value that a
-server wants to propose. ``FOREIGN_LEASE`` times another server's lease. The charter holds the
-members and the replicated settings (``rules``). ``go_on_alone`` forces a new one-member cluster,
-which is called a recovery.
-
-A ``founded`` cluster starts already bootstrapped. ``weather`` is the simulated network's model.
-``equipment`` gives single servers their own class and settings. ``hurry`` fires a timer early.
-"""
+"""Tests of pipelining, the strategy with which a master keeps several links in flight."""
 
 from collections import Counter
 from dataclasses import replace

@@ -1,10 +1,4 @@
-"""
-A server computes a link's effect while it waits for votes, and uses it only for that link.
-
-The effect is the new state and the commands' results. ``Express``, the fast path among a replica's
-mixins (strategies), computes it early. ``Bids`` is a sample custom state machine. A ``founded``
-cluster starts already bootstrapped. ``weather`` is the simulated network's model.
-"""
+"""A server computes a link's effect while it waits for votes, and uses it only for that link."""
 
 from typing import Any
 

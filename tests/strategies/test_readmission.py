@@ -1,12 +1,4 @@
-"""
-A membership change clears what servers remember in memory about the removed member.
-
-The charter holds the members. A ``founded`` cluster starts already bootstrapped. ``equipment``
-gives single servers their own settings and class, which is composed of mixins (strategies).
-``trusting()`` lists the servers that believe they hold the master's lease. A textbook peer
-(``speaks_plainly``) needs unoptimized Paxos messages. ``OtherChain`` reports that its sender is on
-a different chain.
-"""
+"""A membership change clears what servers remember in memory about the removed member."""
 
 import pytest
 from tests.strategies.support import STRATEGIES_WITH_MASTER, STRATEGIES_WITHOUT_MASTER

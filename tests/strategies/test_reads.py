@@ -1,14 +1,4 @@
-"""
-Tests of local reads: a master that holds a lease answers reads without a Paxos round.
-
-The replica returns a ``LocalRead``. Its driver, which does the I/O, sends the reply only if the
-lease is still valid. ``LEASE_LEFT`` and ``LEASE_RIGHT`` are the two timers that a master uses
-alternately for its own lease.
-
-``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. A request's ``since`` is the earliest
-link that can contain it. ``paxos.wish`` is the value that a server wants to propose.
-"""
+"""Tests of local reads: a master that holds a lease answers reads without a Paxos round."""
 
 import pytest
 from tests.chain.support import (

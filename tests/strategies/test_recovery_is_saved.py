@@ -1,12 +1,4 @@
-"""
-After a recovery, the disk holds exactly the state that the server has in memory.
-
-``go_on_alone`` forces a new one-member cluster, which is called a recovery. ``ManualReplica`` is
-server A, driven by hand: each call returns an outbox with the messages, saves and timers that it
-caused. An ``instance`` is a link's number. The charter holds the members and the replicated
-settings (``rules``). ``Founding`` is link 0, which bootstraps a chain with its initial members
-(``founders``). A ``birth`` is an incarnation id, which changes when a server loses its disk.
-"""
+"""After a recovery, the disk holds exactly the state that the server has in memory."""
 
 from contextlib import closing
 from dataclasses import replace

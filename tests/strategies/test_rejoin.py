@@ -1,18 +1,7 @@
 """
-Tests of the strategy (replica mixin) with which a server bootstraps a cluster or joins one.
+Tests of the strategy with which a server bootstraps a cluster or joins one.
 
-``Founding`` is link 0, which bootstraps a chain with its initial members (``founders``). The
-charter holds the members and the replicated settings (``rules``). A ``birth`` is an incarnation id,
-which changes when a server loses its disk. A server without state (``memoryless``) sends
-``WhereAreYou`` to its peers. ``IAmAt`` reports a peer's position: ``asked_in`` is the requester's
-incarnation, and ``newborn`` means that the peer has no state. A new incarnation votes only after a
-link has admitted it. ``votes_from`` is the first link on which a server may vote. A legacy chain
-comes from a release that did not store its members.
-
-``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. ``paxos.wish`` is the value that a
-server wants to propose. ``go_on_alone`` forces a new one-member cluster, which is called a
-recovery. A ``founded`` cluster starts already bootstrapped.
+A legacy chain comes from a release that did not store its members.
 """
 
 from dataclasses import replace

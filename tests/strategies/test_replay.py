@@ -1,15 +1,4 @@
-"""
-Tests of replay, the strategy (replica mixin) that catches up a lagging server with recent links.
-
-The lagging server sends ``Sync``, with the first link on which it may vote. The reply is
-``Decided`` with the missing links, or ``CatchUp`` with a snapshot if the sender no longer has them.
-``Founding`` is link 0, which bootstraps a chain with its initial members (``founders``).
-
-``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. ``LEASE_LEFT`` is one of the two
-timers that a master uses alternately for its own lease. ``FOREIGN_LEASE`` times another server's
-lease. ``weather`` is the simulated network's model.
-"""
+"""Tests of replay, the strategy that catches up a lagging server with recent links."""
 
 import pytest
 from tests.chain.support import (

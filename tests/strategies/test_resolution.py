@@ -1,14 +1,4 @@
-"""
-Tests of ``Resolving``, the strategy (replica mixin) that drives Paxos rounds to a decision.
-
-It retransmits, backs off after a lost round, and takes over a link whose proposer has stopped
-responding.
-
-``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. ``paxos.wish`` is the value that a
-server wants to propose. ``votes_from`` is the first link on which a server may vote. A ``founded``
-cluster starts already bootstrapped. ``weather`` is the simulated network's model.
-"""
+"""Tests of ``Resolving``, the strategy that drives Paxos rounds to a decision."""
 
 import pytest
 from tests.chain.support import (

@@ -1,17 +1,4 @@
-"""
-Tests of restoring: empty servers bootstrap a new chain from a backup that one of them has.
-
-``Founding`` is link 0, which bootstraps a chain with its initial members (``founders``). The
-charter holds the members and the replicated settings (``rules``). A ``birth`` is an incarnation id,
-which changes when a server loses its disk. ``IAmAt`` reports a peer's position: ``asked_in`` is the
-requester's incarnation, and ``newborn`` means that the peer has no state. A server bootstraps only
-after its ``GRACE`` timer has fired.
-
-``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. ``weather`` is the simulated
-network's model. ``equipment`` gives single servers their own settings and class, which ``compose``
-builds from strategies (protocol mixins).
-"""
+"""Tests of restoring: empty servers bootstrap a new chain from a backup that one of them has."""
 
 from collections.abc import Mapping
 

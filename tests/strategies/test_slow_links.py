@@ -1,11 +1,4 @@
-"""
-While a slow link is applied in a background thread, the master keeps its lease and serves reads.
-
-A ``founded`` cluster starts already bootstrapped. ``weather`` is the simulated network's model.
-``trusting()`` lists the servers that believe they hold the master's lease. Strategies are the
-replica's mixins; "heartbeats" renews the lease without a link. ``CatchUp`` and ``Decided`` send a
-lagging server a snapshot or links.
-"""
+"""While a slow link is applied in the background, the master keeps its lease and serves reads."""
 
 from collections import Counter
 from collections.abc import Iterable

@@ -1,15 +1,4 @@
-"""
-Tests of ``Synchronization``, the strategy (replica mixin) with which a lagging server catches up.
-
-``Sync`` reports its sender's current link. A peer that is ahead replies with a snapshot in a
-``CatchUp``. The optional strategy "replay" sends the missing links instead, and "parts" sends the
-snapshot in chunks. ``votes_from`` is the first link on which a server may vote. ``Founding`` is
-link 0, which bootstraps a chain with its initial members (``founders``).
-
-``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. A ``founded`` cluster starts already
-bootstrapped. ``equipment`` gives single servers their own class and settings.
-"""
+"""Tests of ``Synchronization``, the strategy with which a lagging server catches up."""
 
 from typing import Any
 

@@ -1,9 +1,4 @@
-"""
-Tests of the thrifty strategy (a replica mixin): a proposer sends its Accept only to a quorum.
-
-``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. A ``founded`` cluster starts already bootstrapped.
-"""
+"""Tests of the thrifty strategy: a proposer sends its Accept only to a quorum."""
 
 from tests.chain.support import ManualReplica, sent_messages
 from tests.strategies.support import current_link_numbers, message_counts

@@ -2,18 +2,6 @@
 Tests of how a server treats peers that neither its configuration file nor its state lists.
 
 Such a peer may be a newer member, or show that this server bootstrapped a second chain by mistake.
-The server probes it with ``WhereAreYou``. ``IAmAt`` reports a peer's position: ``asked_in`` is the
-requester's incarnation, and ``newborn`` means that the peer has no state. The ``GREETING`` timer
-probes configured servers that are not voters.
-
-``Founding`` is link 0, which bootstraps a chain with its initial members (``founders``). The
-charter holds the members and the replicated settings (``rules``). A ``birth`` is an incarnation id,
-which changes when a server loses its disk. ``go_on_alone`` forces a new one-member cluster, which
-is called a recovery.
-
-``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. A ``founded`` cluster starts already
-bootstrapped.
 """
 
 from dataclasses import replace

@@ -1,16 +1,4 @@
-"""
-A chain switches to the newest state machine version and a quota once all members support them.
-
-Each server reports its release number. ``IAmAt`` reports a peer's position: ``asked_in`` is the
-requester's incarnation, and ``newborn`` means that the peer has no state. ``holds_version`` pins
-the chain's version. The charter holds the members and the replicated settings (``rules``).
-``Founding`` is link 0, which bootstraps a chain with its initial members (``founders``). A
-``birth`` is an incarnation id, which changes when a server loses its disk.
-
-``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
-and timers that it caused. An ``instance`` is a link's number. ``paxos.wish`` is the value that a
-server wants to propose.
-"""
+"""A chain switches to the newest machine version and a quota once all members support them."""
 
 from dataclasses import replace
 
