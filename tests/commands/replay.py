@@ -37,7 +37,6 @@ def result_as_json(result: Any, version: int) -> Any:
 
 def replay(lines: Iterable[str]) -> Iterator[str]:
     """Yield a checksum for each link: of its digest, size, state, result and changes."""
-    # "dictionary" is the key-value state machine that executes Redis commands.
     newest_machine = find_machine("dictionary")
     snapshot = Snapshot(value=None)
     for number, line in enumerate(map(json.loads, lines)):
@@ -51,7 +50,6 @@ def replay(lines: Iterable[str]) -> Iterator[str]:
             )
             continue
         elapsed, *command = line
-        # An Update is a client request; `since` is the earliest link that could contain it.
         update = Update(request_id=RequestID("c", number), command=tuple(command), since=number)
         link = Updates(updates=(update,), passed=elapsed)
         effect = apply_link(snapshot, number, link, machine=newest_machine, sessions_max=9)

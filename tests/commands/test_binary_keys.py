@@ -1,15 +1,4 @@
-"""
-Tests that keys and values may be any bytes, in every state machine version and across upgrades.
-
-The key-value state machine (``Dictionary``) stores strings. Version 3 escapes each byte that is not
-UTF-8 (``escapes.text_of``). Later versions store binary values as base64 behind ``BASE64_PREFIX``
-(``value_from_bytes``), and also keys that begin with that prefix (``text_of``). A stored value may
-be a tuple with an expiry time, or with the lease key to which it is ``ATTACHED``.
-
-A cluster switches to the newest version, ``CURRENT_RELEASE``, once no member is cut off. The
-version is a replicated setting (the ``Rules`` in the ``Charter``). ``REQUEST_PATHS`` are the ways
-to send commands, such as a pipeline or a transaction.
-"""
+"""Keys and values may be any bytes, in every state machine version and across upgrades."""
 
 from json import loads
 from typing import Any

@@ -1,9 +1,7 @@
 """
-Tests the state machine's side of blocking pops and PUBLISH. ``tests/waiting`` tests the servers'.
+Tests the state machine's side of blocking pops and PUBLISH.
 
-The key-value state machine (``Dictionary``) never blocks: it describes what a pop waits for, and
-how to push a popped element back. Its behavior is versioned, for rolling upgrades. Client sessions
-remember results, so that a retry gets the same reply.
+``tests/waiting`` tests the servers' side.
 """
 
 import pytest

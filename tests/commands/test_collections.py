@@ -1,10 +1,7 @@
 """
 Tests lists, sets, hashes and sorted sets where differential tests against Redis cannot.
 
-That covers random members, scans, large collections, and details of Redis 7.2. ``Dictionary`` is
-the key-value state machine, and its ``forms`` declare its commands. A server appends ``DRAW seed``
-to a random command, so that all replicas choose the same members. A command's cost is a
-deterministic estimate of its running time, and its reply shape is the RESP3 type of its result.
+That covers random members, scans, large collections, and details of Redis 7.2.
 """
 
 from collections import Counter

@@ -1,10 +1,7 @@
 """
 Tests the cost limit, which applies only to writes, and the memory limits of all commands.
 
-A command's cost is a deterministic estimate of its running time. Reads above ``QUICK_COST_MAX``
-must not block the event loop. A workload template is a command line in which ``N`` stands for the
-collection size. ``Cluster`` runs servers in virtual time, and a client's ``ask`` sends a command
-and returns the reply.
+In a workload template, ``N`` stands for the collection size.
 """
 
 import tracemalloc

@@ -2,7 +2,6 @@
 Each Redis command is charged for the time and memory that it really uses.
 
 Cost is a deterministic estimate of processor time. Limits on cost therefore bound time and memory.
-A server may also abandon a costly request midway, and run it again in the background.
 ``populated_state()`` has keys of every type, such as ``s:text`` (a set) and ``r:several`` (a list).
 """
 

@@ -2,9 +2,7 @@
 The keyspace has a fast path for updating a counter with a TTL, as rate limiters do.
 
 The fast path keeps the state's change marker, which lets the server skip its search for new
-expiries. No other write with an expiry may take it. An entry is a string, or a tuple of the string
-and its expiry. An ``ATTACHED`` key expires with the lease key that it names. ``HELD_PREFIX`` begins
-the value of a held lock.
+expiries. No other write with an expiry may take it.
 """
 
 import pytest

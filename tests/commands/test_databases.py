@@ -1,12 +1,4 @@
-"""
-Redis databases 0 to 15: selection, scripts, expiry, the quota, upgrades and storage.
-
-``Dictionary`` is the state machine that executes Redis commands. It has had several databases since
-version 7. Pages are the nodes of the tree that stores a collection.
-
-``TIE``, ``MFILL`` and ``MPTTL`` are our own commands; ``TIE key lease value`` makes a key with that
-value expire with another key.
-"""
+"""Redis databases 0 to 15: selection, scripts, expiry, the quota, upgrades and storage."""
 
 from random import Random
 from typing import Any
@@ -263,7 +255,6 @@ def test_databases_share_the_quota_and_its_reserve() -> None:
 
 def test_a_collection_too_large_to_move_stays_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     state, _ = Dictionary().apply(Map(), ("RPUSH", "list", *PAGE_SIZED_ELEMENTS))
-    # The cost is a command's estimated CPU time.
     monkeypatch.setattr(cost.CostMeter, "cost_max", 2 * cost.PAGE_COST)
     monkeypatch.setattr(cost.CostMeter, "_next_check_cost", 0)
 

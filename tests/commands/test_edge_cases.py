@@ -1,12 +1,4 @@
-"""
-Cases that randomly generated Redis commands miss: scripts, old versions, subclasses, bad input.
-
-``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
-version must never change its behavior. ``dated`` adds the time of day to a command, ``refusal``
-returns its validation error, and ``ends`` returns a state's expiry times. ``STAMP`` and
-``GETSTAMP`` write and read a key's version stamp. ``FirstRegister`` is version 1 of the
-single-value machine, and ``GuardedMachine`` wraps a user's machine to check it.
-"""
+"""Cases that random Redis commands miss: scripts, old versions, subclasses, bad input."""
 
 from typing import Any
 

@@ -1,8 +1,7 @@
 """
 The visible effects of Redis' compact encodings: element order, scans and OBJECT ENCODING.
 
-The expected replies come from Redis 7.2. ``Dictionary`` is the state machine that executes Redis
-commands. It is versioned, and a released version must never change its behavior.
+The expected replies come from Redis 7.2.
 """
 
 from typing import Any

@@ -1,10 +1,4 @@
-"""
-FLUSHDB and FLUSHALL delete an application's keys, but preserve a stored Valkey.
-
-The cluster can store a Valkey server's replication log and snapshot, under ``valkey/NAME/``. The
-key ``head`` there holds their metadata. ``Dictionary``, the state machine, has preserved these keys
-since version 10.
-"""
+"""FLUSHDB and FLUSHALL delete an application's keys, but preserve a stored Valkey."""
 
 from random import Random
 

@@ -1,11 +1,4 @@
-"""
-How large Redis collections interact with other commands, the quota, storage and upgrades.
-
-A collection is a tree of pages. Each page is a hidden entry of the state, and the collection's own
-key holds a header. ``Dictionary`` is the state machine that executes Redis commands. It is
-versioned, and a released version must never change its behavior. The "register" machine also has a
-value without a key. Cost is a deterministic estimate of processor time.
-"""
+"""How large Redis collections interact with other commands, the quota, storage and upgrades."""
 
 from contextlib import closing
 from dataclasses import replace

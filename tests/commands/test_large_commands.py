@@ -1,9 +1,4 @@
-"""
-The cost limit and the chunked sorting of large Redis commands, with lowered thresholds.
-
-Cost is a deterministic estimate of processor time. ``Dictionary`` is the state machine that
-executes Redis commands.
-"""
+"""The cost limit and the chunked sorting of large Redis commands, with lowered thresholds."""
 
 import pytest
 from immutables import Map

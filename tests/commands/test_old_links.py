@@ -1,11 +1,4 @@
-"""
-Links recorded by old releases replay with the same results, and old chains can be upgraded.
-
-``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
-version must never change its behavior. ``Register`` is the variant that also has a value without a
-key. ``SecondDictionary`` and ``ThirdDictionary`` are versions 2 and 3, and ``CURRENT_RELEASE`` is
-the newest version. A machine's ``forms`` declare the syntax of its commands.
-"""
+"""Links recorded by old releases replay with the same results, and old chains can be upgraded."""
 
 from pathlib import Path
 from typing import ClassVar

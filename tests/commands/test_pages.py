@@ -1,11 +1,4 @@
-"""
-Model-based tests of the trees that store Redis collections, against Python lists and dicts.
-
-A tree's nodes are called pages. Each page is a hidden entry of the state, and the collection's own
-key holds a header. The meta page lists the pages that wait to be freed. A ``Keyspace`` is a working
-copy of the state. ``Dictionary`` is the state machine that executes Redis commands. Cost is a
-deterministic estimate of processor time.
-"""
+"""Model-based tests of the trees that store Redis collections, against Python lists and dicts."""
 
 from collections.abc import Callable, Iterator
 from math import inf

@@ -4,10 +4,6 @@ What a server stores or refuses depends neither on the Python version nor on Pyt
 A newer Python knows Unicode characters that an older one lacks, so an assigned character must be
 treated like an unassigned one. The directory ``old_links`` has checksums that every Python must
 reproduce.
-
-``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
-version must never change its behavior. ``Register`` is the variant that also stores one value that
-GET and SET access without a key. A ``Charter`` has members and replicated settings (``Rules``).
 """
 
 import decimal

@@ -2,9 +2,7 @@
 A released version of the state machine never changes: servers of that release run it too.
 
 Each line of ``tests/releases/commands`` has a version number and the syntax of a command that this
-version introduced or changed. ``Dictionary`` is the state machine that executes Redis commands.
-``Register`` is the variant that also has a value without a key. A machine's ``forms`` declare the
-syntax of its commands.
+version introduced or changed.
 """
 
 from pathlib import Path

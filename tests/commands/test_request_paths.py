@@ -2,13 +2,8 @@
 A Redis command has the same effect on every request path.
 
 A path is how the command reaches the server: alone, in a pipeline, a transaction or a script,
-through our Redis proxy, or from a program that embeds the server. The commands are generated at
-random from their declarations, which are checked too.
-
-``Dictionary`` is the state machine that executes Redis commands. ``Register`` is the variant that
-also has a value without a key. ``dated`` adds the time of day to a command, and ``tally()`` returns
-a snapshot's state with its tracked size. An entry is a string, or a tuple of the string and its
-expiry. An ``ATTACHED`` entry carries a lease key or a version stamp instead.
+through the proxy, or from a program that embeds the server. The commands are generated at random
+from their declarations, which are checked too.
 """
 
 import time

@@ -1,9 +1,4 @@
-"""
-Redis' SORT, which can read keys that it does not name, and BITFIELD.
-
-``Dictionary`` is the state machine that executes Redis commands. Its method ``bounded`` adds a
-limit on value sizes to a command. ``Rights`` lists the key prefixes that a user may access.
-"""
+"""Redis' SORT, which can read keys that it does not name, and BITFIELD."""
 
 from typing import Any
 

@@ -1,11 +1,4 @@
-"""
-Redis streams: the cases that generated tests and the comparison with real Redis cannot cover.
-
-``Dictionary`` is the state machine that executes Redis commands. Its method ``dated`` appends the
-time of day to a command, as ``NOW milliseconds``. Chain time is the replicated clock that links
-carry. Pages are the nodes of the tree that stores a collection. Cost is a deterministic estimate of
-processor time.
-"""
+"""Redis streams: the cases that generated tests and the comparison with real Redis cannot cover."""
 
 import json
 from functools import cache

@@ -1,10 +1,4 @@
-"""
-Unusual arguments of Redis commands, found by fuzzing. The expected replies are Redis 7.2's.
-
-``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
-version must never change its behavior. ``forms`` declares its commands, ``dated`` adds the time of
-day to a command, and ``refusal`` returns its validation error, if any.
-"""
+"""Unusual arguments of Redis commands, found by fuzzing. The expected replies are Redis 7.2's."""
 
 from random import Random
 from typing import Any

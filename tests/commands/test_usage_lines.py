@@ -1,10 +1,4 @@
-"""
-What is derived from a command's usage line: its arity, key positions and reply shape.
-
-A usage line has the syntax of Redis' documentation. ``CommandInfo`` holds the arity, first key,
-last key and step that COMMAND INFO reports. A ``CommandForm`` declares a command of a user's state
-machine. A reply shape says which RESP types a result is converted to.
-"""
+"""What is derived from a command's usage line: its arity, key positions and reply shape."""
 
 from math import inf
 

@@ -1,9 +1,4 @@
-"""
-The keyspace enforces the limit on value sizes, even for commands that do not check it.
-
-``Dictionary`` and ``Register`` are the state machines that execute Redis commands. They are
-versioned, and a released version must never change its behavior.
-"""
+"""The keyspace enforces the limit on value sizes, even for commands that do not check it."""
 
 from typing import Any
 

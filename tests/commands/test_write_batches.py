@@ -1,10 +1,4 @@
-"""
-Consecutive writes to one key are applied as a batch, with the same results as one by one.
-
-``Dictionary`` is the state machine that executes Redis commands, on a ``Keyspace``: a working copy
-of its state. Pages are the nodes of the tree that stores a collection. Cost is a deterministic
-estimate of processor time.
-"""
+"""Consecutive writes to one key are applied as a batch, with the same results as one by one."""
 
 from random import Random
 from typing import Any

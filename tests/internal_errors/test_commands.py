@@ -2,11 +2,7 @@
 An exception in any state machine command fails only that request, and stops no server.
 
 The exception is injected into each command in turn, and sent through each request path: a pipeline,
-a transaction, a script and so on. The fixture *internal_errors* collects the exceptions that
-servers caught, and fails a test that leaves any in it.
-
-``dated`` adds the time of day to a command, and ``tally`` returns a state with its size. A Charter
-holds the members and the replicated settings (Rules).
+a transaction, a script and so on.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -148,7 +144,6 @@ def _apply_in_link(*commands: Command, version: int = NEWEST_VERSION) -> tuple[S
     rules = Rules(sessions_max=9, machine_version=version, quota_mib=1)
     before = Snapshot(value=MACHINE.initial(), charter=Charter(members=(), rules=rules, since=0))
     updates = [
-        # An Update is a client request; `since` is the earliest link that could contain it.
         Update(request_id=RequestID(f"c{number}", 1), command=command, since=1)
         for number, command in enumerate(commands)
     ]

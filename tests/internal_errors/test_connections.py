@@ -1,10 +1,4 @@
-"""
-A bug outside the state machine fails one request or one connection, at a server or a Redis proxy.
-
-The Redis-compatible servers run in virtual time. ``ask`` sends a command and returns its reply, and
-``ask_all`` does so for a pipeline. The fixture *internal_errors* collects the exceptions that
-servers caught, and fails a test that leaves any in it.
-"""
+"""A bug outside the state machine fails one request or one connection, at a server or a proxy."""
 
 import json
 from collections.abc import Callable, Iterator

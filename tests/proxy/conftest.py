@@ -1,5 +1,5 @@
 """
-Fixtures for testing the proxy, which forwards Redis clients' commands to the cluster.
+Fixtures for testing the proxy: ``harness`` runs a proxy in front of ``cluster``.
 
 Both run in virtual time, without real sockets.
 """

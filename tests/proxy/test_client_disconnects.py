@@ -4,13 +4,6 @@ Tests of what the proxy does with a pending write when its client disconnects.
 Such a client may resend its command, so the proxy must not apply the first copy later. It drops the
 write if no server can have received it. Otherwise the write is in doubt, and is logged as an "open
 write".
-
-The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
-``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply. Towards the proxy, a killed server refuses
-connections, and a ``frozen`` server stops reading. ``login_contexts[()]`` is the proxy's state for
-clients without a password. The I/O worker is a fast path that takes over the sockets of busy
-clients.
 """
 
 import select

@@ -2,15 +2,6 @@
 Tests of logins, permissions, transactions and subscriptions through the proxy.
 
 The proxy keeps each connection's state, but the servers check passwords and permissions.
-
-The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
-``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply.
-
-``make_user`` takes the key prefixes that a user may access; the default password is "pw".
-``send_as_proxy`` sends messages of the proxy-to-server protocol, in which ``Question`` carries an
-introspection command, and ``Audiences`` carries subscriber counts. ``MULTIPAXOS RULES SET`` changes
-a replicated setting.
 """
 
 from functools import partial

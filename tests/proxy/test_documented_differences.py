@@ -1,10 +1,4 @@
-"""
-Tests of the documented differences between connecting to a proxy and to a server.
-
-The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
-``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply.
-"""
+"""Tests of the documented differences between connecting to a proxy and to a server."""
 
 import json
 from pathlib import Path

@@ -1,16 +1,4 @@
-"""
-Tests that the proxy hides a server's failure, and reports the loss of a majority accurately.
-
-The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
-``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply. Towards the proxy, a killed server refuses
-connections, and a ``frozen`` server stops reading. ``login_contexts[()]`` is the proxy's state for
-clients without a password.
-
-The error UNKNOWN means that a write may or may not take effect. *Sessions* deduplicate retried
-requests. ``MULTIPAXOS RULES SET`` changes a replicated setting. ``MULTIPAXOS RECOVER`` forces a new
-cluster from one surviving server. A server's ``instance`` is the number of its next link.
-"""
+"""Tests that the proxy hides a server's failure, and reports the loss of a majority accurately."""
 
 from typing import Any
 

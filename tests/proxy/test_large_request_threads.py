@@ -3,10 +3,6 @@ Tests that large requests and replies do not stall a server's event loop.
 
 Only worker threads may iterate over the arguments of a ``LargeRequest``, whether it arrives at the
 master, at a follower, or through a proxy.
-
-Our proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
-``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply.
 """
 
 from collections.abc import Callable, Iterator

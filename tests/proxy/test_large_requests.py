@@ -1,10 +1,4 @@
-"""
-Tests of the size limits: by default 16 MiB per value, and very many arguments per command.
-
-The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
-``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply.
-"""
+"""Tests of the size limits: by default 16 MiB per value, and very many arguments per command."""
 
 from random import Random
 

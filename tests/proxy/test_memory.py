@@ -1,14 +1,8 @@
 """
 Tests that large replies, and slow or many clients, use bounded memory.
 
-To answer retries, the servers keep the results of a proxy's writes in replicated *sessions*. Large
+To answer retries, the servers keep the results of a proxy's writes in replicated sessions. Large
 results share a byte budget, which these tests lower.
-
-The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
-``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply. Towards the proxy, a killed server refuses
-connections, and the replies of a server in ``cannot_send`` do not arrive. ``login_contexts[()]`` is
-the proxy's state for clients without a password.
 """
 
 import gc

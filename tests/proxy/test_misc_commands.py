@@ -1,10 +1,4 @@
-"""
-Tests of WAIT, CLIENT INFO and keyspace notifications, at a proxy and at a server.
-
-The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
-``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply.
-"""
+"""Tests of WAIT, CLIENT INFO and keyspace notifications, at a proxy and at a server."""
 
 from collections.abc import Callable
 

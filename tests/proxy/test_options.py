@@ -1,9 +1,4 @@
-"""
-Tests of the command line and the log of ``multipaxos proxy``.
-
-The proxy accepts Redis clients at ``--listen``, and forwards their commands to the servers at
-``--via``.
-"""
+"""Tests of the command line and the log of ``multipaxos proxy``."""
 
 import logging
 from unittest.mock import Mock

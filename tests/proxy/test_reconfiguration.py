@@ -1,13 +1,4 @@
-"""
-Tests that a running proxy follows changes of passwords, addresses and the cluster's chain.
-
-Disaster recovery (``go_on_alone``) forces a new cluster from one server, with a successor chain. A
-``ChainRecord`` remembers in a file which chain is current.
-
-The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
-``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply.
-"""
+"""Tests that a running proxy follows changes of passwords, addresses and the cluster's chain."""
 
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,10 +1,4 @@
-"""
-Tests of INFO, SLOWLOG and the logging of refused commands, at a server and through a proxy.
-
-The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
-``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply.
-"""
+"""Tests of INFO, SLOWLOG and the logging of refused commands, at a server and through a proxy."""
 
 from collections.abc import Callable
 from typing import NamedTuple

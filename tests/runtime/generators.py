@@ -1,13 +1,4 @@
-"""
-Hypothesis strategies for all messages and stored state, over their documented ranges.
-
-``Founding`` is link 0, which lists the initial members (``founders``), and ``Nothing`` is a no-op
-link. A ``Charter`` is the cluster's configuration: its members and replicated settings (``Rules``).
-A ``birth`` is a server's incarnation id, a ``bid`` identifies an attempt to become master, and a
-``newborn`` server has no chain yet. ``WhereAreYou`` asks for a peer's position, ``IAmAt`` replies,
-and ``Sync`` reports it unasked. ``AcceptEarly`` is a pipelined Accept. ``instance``, ``since``,
-``votes_from`` and ``forgotten_before`` are link numbers.
-"""
+"""Hypothesis strategies for all messages and stored state, over their documented ranges."""
 
 from collections.abc import Callable
 from typing import Annotated, Any, TypeVar, get_args, get_origin

@@ -1,10 +1,4 @@
-"""
-Helpers for storage tests: they build links, and save the resulting states in SQLite.
-
-A ``Save`` is one durable write: a server's state and its newly decided links. In that state,
-``instance`` is the number of the next link, and ``birth`` is the server's incarnation id.
-``Dictionary`` is the key-value state machine, and an ``Update`` is one client write.
-"""
+"""Helpers for storage tests: they build links, and save the resulting states in SQLite."""
 
 import sqlite3
 from collections.abc import Sequence

@@ -1,13 +1,7 @@
 """
 Tests of which peer addresses a server uses and accepts when its sources disagree.
 
-Addresses come from the configuration file, from the membership in the chain, and from incoming
-messages. An unknown sender must first answer a probe (``WhereAreYou``) with ``IAmAt``.
-
-``MessengerHarness`` runs server A's networking on fake sockets. A *position* is a chain id and the
-number of the next link (``instance``). A ``birth`` is an incarnation id, which is empty for a
-member that has yet to join. A ``newborn`` server has no chain, ``founding`` is link 0, and
-``founders`` are the initial members.
+An unknown sender must first answer a probe.
 """
 
 from dataclasses import replace

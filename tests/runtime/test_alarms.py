@@ -1,10 +1,4 @@
-"""
-Tests of the alarms that a server reports about itself, as messages by alarm name.
-
-``MonitoredServer`` is one server with a simulated disk and clock; its ``driver`` runs the protocol.
-``Cluster`` is three servers in virtual time. With ``Sync``, a peer reports its next link
-(``instance``) and its state's digest. ``MULTIPAXOS RULES SET`` changes a replicated setting.
-"""
+"""Tests of the alarms that a server reports about itself, as messages by alarm name."""
 
 from datetime import UTC, datetime, timedelta
 from functools import partial

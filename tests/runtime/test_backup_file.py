@@ -1,12 +1,4 @@
-"""
-Tests of the backup file format, of detecting damaged files, and of restoring from a backup.
-
-A backup consists of JSON lines: a header, the entries, and a trailer with a checksum.
-``Dictionary`` is the key-value state machine, and ``FirstDictionary`` is its version 1. A
-snapshot's ``charter`` is the cluster's configuration, whose ``rules`` are the replicated settings.
-``ManualReplica`` is a replica that the test drives, and ``instance`` is the number of its next
-link.
-"""
+"""Tests of the backup file format, of detecting damaged files, and of restoring from a backup."""
 
 import gzip
 import hashlib

@@ -1,9 +1,4 @@
-"""
-Tests that a peer is treated as unreachable if UDP reaches it but TCP does not.
-
-Servers send small messages over UDP, and large messages over TCP. ``MessengerHarness`` runs server
-A's networking on fake sockets.
-"""
+"""Tests that a peer is treated as unreachable if UDP reaches it but TCP does not."""
 
 import pytest
 from tests.runtime.fake_sockets import MessengerHarness, envelope_from_a, envelope_to_a

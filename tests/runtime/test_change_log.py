@@ -1,15 +1,4 @@
-"""
-Tests of ``ChangeLog``, which keeps recent changes of keys for clients that watch them.
-
-A change's *position* is its link and its index within that link. Its *number* is a local sequence
-number. Missing changes are always reported as a gap; ``changes=None`` records the gap after
-catching up from a snapshot.
-
-Changes are computed lazily from a link's commands, and until then the link is *pending*. A
-*listener* is passed all changes, whereas a *waiter* is only woken. ``Dictionary`` is the key-value
-state machine, and a ``charter`` is the cluster's configuration, with its replicated settings
-(``Rules``).
-"""
+"""Tests of ``ChangeLog``, which keeps recent changes of keys for clients that watch them."""
 
 from dataclasses import replace
 

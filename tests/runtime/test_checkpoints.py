@@ -1,14 +1,4 @@
-"""
-Checkpoints in the SQLite storage.
-
-The storage appends each decided link, and only occasionally writes a checkpoint (a snapshot of the
-whole state). Loading replays the links after the checkpoint.
-
-A Save is one atomic write of the durable state; ``save_after`` builds the Save that follows some
-decided links. In a state, ``instance`` is the number of the first undecided link, and
-``votes_from`` is the first link on which the server may vote. ``MULTIPAXOS RULES SET`` changes a
-replicated setting.
-"""
+"""Checkpoints in the SQLite storage."""
 
 import sqlite3
 from contextlib import closing
@@ -208,7 +198,6 @@ updates = st.builds(
 links = (
     st.builds(Updates, updates=st.lists(updates, max_size=3).map(tuple))
     | st.just(Nothing())
-    # A bid is the id of a proposal to become master.
     | st.builds(NewMaster, uid=st.sampled_from("AB"), lease_seconds=st.just(2.0), bid=st.just("x"))
 )
 

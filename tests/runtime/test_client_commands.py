@@ -1,15 +1,4 @@
-"""
-How the server interprets Redis requests, and how it formats replies.
-
-``interpret`` turns a request into an action without any I/O: an immediate reply (bytes), a command
-to propose for consensus, a change of the connection's state, or a command that the server answers
-locally. The Register state machine holds one value, so its commands need no key. Dictionary is the
-key-value state machine.
-
-``MULTIPAXOS PROPOSE client sequence since command...`` submits a command with a request id, so that
-a retry is safe; *since* is the earliest link that could contain it. ``MULTIPAXOS STALE`` reads the
-local state without consensus.
-"""
+"""How the server interprets Redis requests, and how it formats replies."""
 
 import codecs
 from dataclasses import replace

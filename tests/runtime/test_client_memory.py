@@ -3,10 +3,7 @@ Limits on the memory that clients can use with requests, transactions and unread
 
 All connections share one memory budget, and the largest client is evicted when it is exceeded.
 
-A ManualServer holds each request as pending until the test calls ``answer`` with its outcome, such
-as ``Chosen`` (committed). ``request`` encodes a command in RESP, and ``transport.take`` returns the
-bytes written since its last call. The default state machine of these tests also has one value
-without a key, so GET and SET need none.
+The default state machine of these tests also has one value without a key, so GET and SET need none.
 """
 
 import errno

@@ -1,15 +1,7 @@
 """
 The server's Redis port: order of replies, disconnects, timeouts, limits, backups and watches.
 
-A ManualServer holds each request as pending until the test calls ``answer`` with its outcome.
-``request`` encodes a command in RESP, and ``transport.take`` returns the bytes written since its
-last call. The default state machine of these tests is a single register, so GET and SET need no
-key. A ManualReplica is a protocol object that the test drives by hand.
-
-``MULTIPAXOS PROPOSE client sequence since command...`` submits a command with a request id, so that
-a retry is safe; *since* is the earliest link that could contain it. A request is withdrawn when the
-server stops trying to propose it. ``MULTIPAXOS RECOVER`` forces a new cluster from one surviving
-server.
+The default state machine of these tests is a single register, so GET and SET need no key.
 """
 
 import json

@@ -1,9 +1,4 @@
-"""
-Detection of clock drift between servers, which would make leases unsafe.
-
-``ask_around`` probes all peers. Each replies with IAmAt, a position report that includes a clock
-reading. MonitoredServer is a server with health checks, in virtual time.
-"""
+"""Detection of clock drift between servers, which would make leases unsafe."""
 
 import pytest
 from harness.virtual.monitored_server import MonitoredServer

@@ -1,9 +1,4 @@
-"""
-Parsing the file of shared keys that encrypt the messages between servers.
-
-The newest key is last. A first line of ``unsealed``, which is read as None, also allows unencrypted
-messages.
-"""
+"""Parsing the file of shared keys that encrypt the messages between servers."""
 
 import codecs
 from pathlib import Path

@@ -1,8 +1,4 @@
-"""
-A running server reloads the shared keys that encrypt the messages between servers.
-
-A key of None (the line ``unsealed`` in the key file) allows unencrypted messages.
-"""
+"""A running server reloads the shared keys that encrypt the messages between servers."""
 
 from pathlib import Path
 

@@ -2,11 +2,9 @@
 ``MULTIPAXOS TOGETHER``: a client library batches the commands of many callers in one request.
 
 The server proposes them as one PIPELINE command (READS if all are reads), in which each command is
-preceded by its length. The result RESEND_ALONE tells a caller to retry outside a batch.
+preceded by its length.
 
-A ManualServer holds each request as pending until the test calls ``answer`` with its outcome.
-``request`` encodes a command in RESP, and ``transport.take`` returns the bytes written since its
-last call. The state machine, ``Register``, holds one value, so the commands here have no key.
+The state machine, ``Register``, holds one value, so the commands here have no key.
 """
 
 import json

@@ -2,7 +2,7 @@
 Coalescing: commands that clients send in one event loop iteration are proposed as one request.
 
 That request is a PIPELINE command (READS if all are reads), in which each command is preceded by
-its length. The back end is the part of the server that submits requests for consensus.
+its length.
 """
 
 from types import SimpleNamespace

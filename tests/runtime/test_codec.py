@@ -1,12 +1,4 @@
-"""
-The JSON encoding of peer messages and durable state: exact format, round trips and invalid input.
-
-Some names in the format: a Founding is a chain's first link, and lists the initial members
-(founders). A birth is a server's incarnation id, and ``asked_in`` echoes the birth of the probing
-server. WhereAreYou is a probe, and IAmAt is its reply. A bid identifies one attempt to become
-master. An update is a client request, and its ``since`` is the earliest link that could contain it.
-The charter holds the members and replicated settings. ``instance`` is a link's number.
-"""
+"""The JSON encoding of peer messages and durable state: format, round trips and invalid input."""
 
 import json
 from collections.abc import Iterator

@@ -1,9 +1,4 @@
-"""
-Loading and validating the cluster's TOML configuration; each error must name the invalid key.
-
-The built-in configuration is the default for a local cluster without a file. A uid is a server's
-name.
-"""
+"""Loading and validating the cluster's TOML configuration; each error must name the invalid key."""
 
 from dataclasses import fields
 from pathlib import Path

@@ -1,9 +1,4 @@
-"""
-Start-up warnings about differences between the configuration file and the replicated state.
-
-The charter (the members and the replicated settings, called rules) is stored in the chain, and
-takes precedence over the file. A member's birth is its incarnation id.
-"""
+"""Start-up warnings about differences between the configuration file and the replicated state."""
 
 from dataclasses import replace
 

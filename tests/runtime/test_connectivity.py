@@ -1,11 +1,4 @@
-"""
-The connectivity monitor, which decides whether a server is cut off from its cluster.
-
-A server is healthy while a quorum answers its probes and it is not stalled behind its peers. IAmAt
-is the reply to a probe, and Sync is an unsolicited position report. ``instance`` is the sender's
-current link, a birth is an incarnation id, and the charter holds the members and replicated
-settings (rules). A ``founded`` simulated cluster starts already bootstrapped.
-"""
+"""The connectivity monitor, which decides whether a server is cut off from its cluster."""
 
 import logging
 from collections.abc import Callable
@@ -170,7 +163,7 @@ def test_a_single_server_is_its_own_majority() -> None:
 
 
 def test_a_server_with_flexible_quorums_needs_a_quorum_for_each_phase() -> None:
-    masterless_class = compose(STRATEGIES_WITHOUT_MASTER)  # Built from mixins ("strategies").
+    masterless_class = compose(STRATEGIES_WITHOUT_MASTER)
     flexible = with_quorums(masterless_class, promise_size=4, accept_size=2)
     harness = MonitorHarness(make_replica(servers="ABCDE", replica_class=flexible))
 

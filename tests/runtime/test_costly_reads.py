@@ -2,8 +2,7 @@
 Costly reads, such as KEYS and SCAN, run in time slices on the receiving server's own state.
 
 To stay linearizable, the server first submits a cheap read (the read barrier), and waits until it
-has learned the link at which that read was answered. The charter holds the members and replicated
-settings (rules). A ManualReplica is a protocol object that the test drives by hand.
+has learned the link at which that read was answered.
 """
 
 from collections.abc import Callable

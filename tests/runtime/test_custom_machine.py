@@ -1,13 +1,4 @@
-"""
-User-defined state machines: their cost with many keys, rolling upgrades, and simulation.
-
-A machine declares its commands in ``forms``, and reports changed keys to watchers in ``changes``. A
-new version names its predecessor in ``earlier``, and converts the state in ``upgraded``. A version
-switch activates it by changing the charter (the members and the replicated settings, called rules).
-The guard is a wrapper that validates what a machine returns.
-
-``Cluster`` runs complete servers, named by single letters, in virtual time.
-"""
+"""User-defined state machines: their cost with many keys, rolling upgrades, and simulation."""
 
 from dataclasses import replace
 from enum import StrEnum

@@ -1,12 +1,8 @@
 """
-The driver, which performs the I/O for the sans-I/O protocol object (the replica).
-
-Each event leaves its effects in an outbox, and the driver performs them in a fixed order: save,
-send, set timers, answer clients. A replica may let some effects overtake (precede) the save.
+The driver, which performs the replica's effects in a fixed order.
 
 The tests change ``votes_from``, a durable field, to force a save, and use Sync as an arbitrary
-message. A master alternates between two lease timers, which are printed as the left and right
-"hourglass". A birth is an incarnation id. In the log, "tell" means that a client gets its answer.
+message. In the log, "tell" means that a client gets its answer.
 """
 
 from collections.abc import Callable
@@ -35,7 +31,6 @@ REQUEST_ID = RequestID("client", 1)
 LEASE = Timer.LEASE_LEFT
 OTHER_LEASE = Timer.LEASE_RIGHT
 READ = LocalRead(
-    # An Update is a client request; `since` is the earliest link that could contain it.
     update=Update(request_id=REQUEST_ID, command=("GET",), since=1),
     origin="A",
     outcome=Chosen(link=4, result="x"),

@@ -1,12 +1,4 @@
-"""
-Early votes are durable in every storage format.
-
-A master may propose a link before the previous link is decided. A follower's acceptance of such a
-proposal is an early vote, and names the preceding proposal by its tag (a unique id).
-
-A birth is an incarnation id, the founding is the chain's first link, and the charter holds the
-members and replicated settings (rules). ``instance`` is the number of the link in progress.
-"""
+"""Early votes are durable in every storage format."""
 
 from contextlib import closing
 from dataclasses import replace

@@ -1,11 +1,4 @@
-"""
-Authenticated encryption of the messages between servers, and rotation of the shared keys.
-
-A key of None allows unencrypted messages.
-
-MessengerHarness is server A's peer transport on fake sockets. ``last_attempt`` is A's latest
-attempt to connect.
-"""
+"""Authenticated encryption of the messages between servers, and rotation of the shared keys."""
 
 from contextlib import suppress
 from dataclasses import replace

@@ -1,8 +1,4 @@
-"""
-Network fault injection in a real server: partitions, message loss and delay.
-
-The parent process sets the faults by writing one JSON object per line to the server's stdin.
-"""
+"""Network fault injection in a real server: partitions, message loss and delay."""
 
 import json
 import os

@@ -3,9 +3,6 @@ Bootstrapping the default local cluster, whose three servers share a directory.
 
 Normally all servers must be running to create a cluster. Here the first server creates it alone,
 and leaves a single-use bootstrap file (``*.first``) for each of the others.
-
-``Cluster`` runs complete servers, named by single letters, in virtual time. A birth is an
-incarnation id, and a ``memoryless`` replica has no state.
 """
 
 from itertools import product

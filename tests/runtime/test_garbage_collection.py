@@ -2,7 +2,7 @@
 Scheduling Python's garbage collector so that a large state causes no long pauses.
 
 With many keys, only the young generations are collected, unless memory grows faster than the number
-of keys. A slow link is a link whose commands take long to apply.
+of keys.
 """
 
 import gc

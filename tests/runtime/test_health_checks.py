@@ -1,9 +1,4 @@
-"""
-A server's health checks: replication lag, counts of recent events, and disk space.
-
-MonitoredServer is a server in virtual time. A Sync message reports the sender's current link
-(``instance``).
-"""
+"""A server's health checks: replication lag, counts of recent events, and disk space."""
 
 from collections import Counter
 from pathlib import Path

@@ -1,9 +1,4 @@
-"""
-The server's JSON log format: one valid object per line, with the same text as the console.
-
-The trace is the stream of protocol events. A ``founded`` simulated cluster starts already
-bootstrapped, and the event "resolved" means that a link was decided.
-"""
+"""The server's JSON log format: one valid object per line, with the same text as the console."""
 
 import io
 import json

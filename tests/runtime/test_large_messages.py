@@ -2,12 +2,7 @@
 Large peer messages must not cause retransmissions or elections.
 
 Servers announce them, encode and decode them in the background, and extend their timeouts
-meanwhile. Among the drop reasons, "unsealed" means unencrypted, "broken seal" failed decryption,
-"wrong speaker" a forged sender, and "displaced" a lack of buffer space. WhereAreYou is a probe with
-the sender's incarnation id (birth) and protocol version (release).
-
-MessengerHarness is server A's peer transport on fake sockets. ``last_attempt`` is A's latest
-attempt to connect.
+meanwhile.
 """
 
 import sys

@@ -1,12 +1,4 @@
-"""
-The SQLite storage writes a link's row once: when it is accepted, or else when it is decided.
-
-A Save is one atomic write of the durable state; ``save_after`` builds the Save that follows some
-decided links. In a state, ``instance`` is the number of the first undecided link, and
-``votes_from`` is the first link on which the server may vote. The history is the list of recently
-decided links. The table ``life`` describes the server's incarnation, and Nothing is a no-op link. A
-NewMaster link grants or renews a lease, and its ``bid`` is a unique id.
-"""
+"""The SQLite storage writes a link's row once: when it is accepted, or else when it is decided."""
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

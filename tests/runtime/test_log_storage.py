@@ -1,15 +1,4 @@
-"""
-The append-only log storage: corruption at every byte, crashes at every step, and conversions.
-
-The file holds a checkpoint, then a checksummed record for each save, then preallocated zeros. The
-lock file records the number of saves, so that a rollback ("an old copy") is detected. The history
-is the list of recently decided links.
-
-A Save is one atomic write of the durable state; ``save_after`` builds the Save that follows some
-decided links. In a state, ``instance`` is the number of the first undecided link, and
-``votes_from`` is the first link on which the server may vote. The charter holds the members and
-replicated settings (rules), and a birth is an incarnation id.
-"""
+"""The append-only log storage: corruption at every byte, crashes at every step, and conversions."""
 
 import errno
 import os

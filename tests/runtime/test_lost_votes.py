@@ -1,9 +1,4 @@
-"""
-What servers log and ``multipaxos status`` advises when a majority has lost its disks.
-
-``Cluster`` runs complete servers, named by single letters, in virtual time. ``restart(uid, None)``
-restarts a server with an empty disk.
-"""
+"""What servers log and ``multipaxos status`` advises when a majority has lost its disks."""
 
 import json
 

@@ -1,11 +1,7 @@
 """
 The server's Prometheus metrics, compared with what actually happened.
 
-MonitoredServer is a server in virtual time, whose commands need no key. Its metrics are keyed as
-``name{label values}``. Its driver performs the protocol's I/O, and notifies observers such as the
-metrics and the trace (the record of protocol events). In a takeover, a server completes another
-server's stalled proposal. WhereAreYou is a probe. A master holds a lease, and its followers respect
-it.
+The metrics are keyed as ``name{label values}``.
 """
 
 import subprocess

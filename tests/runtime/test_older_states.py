@@ -2,9 +2,8 @@
 State files written by older releases still load without loss.
 
 tests/live/states/make.sh creates the archives, which are named for the commit that wrote them. The
-first release stored no charter (members and replicated settings, called rules). The founding is the
-chain's first link, and a birth is an incarnation id. The SQLite archive has a master and key-value
-data ("dictionary"). The JSON archive has no master ("plain") and a single value ("register").
+first release stored no charter. The SQLite archive has a master and key-value data ("dictionary").
+The JSON archive has no master ("plain") and a single value ("register").
 """
 
 import tarfile

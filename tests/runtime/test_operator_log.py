@@ -1,9 +1,4 @@
-"""
-The operator log: one line for each change of membership, settings, readiness or alarms.
-
-The charter holds the members and the replicated settings (rules). A birth is an incarnation id,
-which changes when a server loses its disk. ``promise_size`` is the size of the phase 1 quorum.
-"""
+"""The operator log: one line for each change of membership, settings, readiness or alarms."""
 
 import logging
 from dataclasses import replace

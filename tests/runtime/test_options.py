@@ -1,10 +1,4 @@
-"""
-A server's start-up options: listen addresses, disabled strategies, and ``hold_version``.
-
-A strategy is an optional part of the protocol: "sync" lets a lagging server catch up, and "replay"
-sends it the missing links instead of a snapshot. ``hold_version`` prevents the automatic switch to
-a new state machine version, so that a downgrade remains possible.
-"""
+"""A server's start-up options: listen addresses, disabled strategies, and ``hold_version``."""
 
 from dataclasses import replace
 from pathlib import Path

@@ -1,12 +1,7 @@
 """
 The TCP transport for peer messages that are too large for a UDP datagram.
 
-Queues and connections are bounded. Excess messages are dropped, because the protocol retransmits. A
-connection counts as working once it has lasted PROOF_SECONDS.
-
-MessengerHarness is server A's peer transport on fake sockets. ``last_attempt`` is A's latest
-attempt to connect. A catch-up carries a snapshot and the chain's first link (the Founding) to a
-lagging peer.
+Queues and connections are bounded. Excess messages are dropped, because the protocol retransmits.
 """
 
 import errno

@@ -2,16 +2,9 @@
 Pipelining: commands that arrive together on one connection are proposed as one request.
 
 That request is a PIPELINE command (READS if all are reads), in which each command is preceded by
-its length. In a transaction, UNWRITTEN checks that watched keys have not changed since a given
-link.
+its length.
 
-A ManualServer holds each request as pending until the test calls ``answer`` with its outcome.
-``request`` encodes a command in RESP, and ``transport.take`` returns the bytes written since its
-last call. The default state machine of these tests is a single register, so GET and SET need no
-key.
-
-``MULTIPAXOS PROPOSE client sequence since command...`` submits a command with a request id, so that
-a retry is safe; *since* is the earliest link that could contain it.
+The default state machine of these tests is a single register, so GET and SET need no key.
 """
 
 import pytest

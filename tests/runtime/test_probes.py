@@ -1,9 +1,4 @@
-"""
-Tests the nonces that match a peer's reply (IAmAt) to a server's probe (WhereAreYou).
-
-The prober appends a nonce to ``birth``, its incarnation id, which survives restarts. The reply
-echoes both in ``asked_in``. ``MessengerHarness`` is server A's peer transport on fake sockets.
-"""
+"""Tests the nonces that match a peer's reply (IAmAt) to a server's probe (WhereAreYou)."""
 
 from dataclasses import replace
 from typing import Any

@@ -1,11 +1,4 @@
-"""
-Tests the reasons that a server gives for not being ready to serve.
-
-``why_not_ready`` takes the replica, a connectivity problem or None, and each peer's chain id and
-link number. In a saved state, ``birth`` is the server's incarnation id, ``founding`` is link 0,
-which lists the initial members, and ``instance`` is the link in progress. In a reason, "no memory"
-means no saved state.
-"""
+"""Tests the reasons that a server gives for not being ready to serve."""
 
 from collections.abc import Sequence
 from random import Random
@@ -18,7 +11,6 @@ from multipaxos.composition import compose, strategy_names
 from multipaxos.machines.register import Register
 from multipaxos.runtime.node.status import why_not_ready
 
-# The replica class is composed of mixins, called strategies.
 MASTERLESS_REPLICA = compose(strategy_names(master=False))
 FOUNDING = Founding(chain_id="chain-1", machine_kind="register", founders=(("A", "b"),))
 STATE_AT_LINK_5 = DurableState(birth="b", founding=FOUNDING, instance=5)

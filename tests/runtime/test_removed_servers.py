@@ -1,10 +1,7 @@
 """
 Tests what happens when a server returns that is no longer a member of its cluster.
 
-Either the server was removed, or a survivor forced a new cluster with a new chain (a recovery). The
-members send the server a signed removal notice, which it stores as a removal record
-(``*.dismissed``). They also notify the addresses that an operator lists in ``cluster.former``. The
-tests run complete servers in virtual time, with traffic encrypted by the cluster key.
+Either the server was removed, or a survivor forced a new cluster with a new chain (a recovery).
 """
 
 import json

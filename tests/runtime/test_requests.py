@@ -1,14 +1,4 @@
-"""
-Tests how a server passes client requests to Paxos: coalescing, admission and slow commands.
-
-Admission estimates a request's cost (running time) and memory, if necessary in a dry run. Costly
-requests are queued, and slow ones run in a thread. ``Headroom`` takes the memory limit and a
-function that returns the memory in use. The commands of job queues, such as those on RQ's ``rq:``
-keys, may use a reserve beyond the state's size limit.
-
-``NON_TEXTBOOK_GROUP`` names the protocol's optimizations. A version is that of the state machine;
-without the feature "upgrade" it stays fixed.
-"""
+"""Tests how a server passes client requests to Paxos: coalescing, admission and slow commands."""
 
 from dataclasses import replace
 from functools import partial
@@ -247,7 +237,7 @@ def test_a_chain_of_the_second_release_gets_absolute_times_as_durations() -> Non
 def test_only_the_servers_own_append_limit_is_dropped_for_the_first_release(bound: str) -> None:
     """APPEND's extra argument limits the value's size. A client's limit must still make it fail."""
     state = start_server()[0].driver.replica.durable
-    # A state of the first release has no charter (replicated members and settings).
+    # A state of the first release has no charter.
     snapshot = replace(state.snapshot, charter=None)
     requests, reactor = start_server(
         without_shortcuts=True, state=replace(state, snapshot=snapshot)

@@ -1,16 +1,4 @@
-"""
-Tests how a server detects that its disk was rolled back to an older copy.
-
-Messages carry the sender's save count: its incarnation id (``birth``), its process run, and its
-number of saves. At start-up a server probes its peers (WhereAreYou), whose replies (IAmAt) list the
-counts that they have seen (``stamps``). If a peer knows of a save that the disk lacks, the server
-discards its state and rejoins as a new incarnation.
-
-Strategies are the protocol's mixins. In a simulated cluster, ``founded`` skips the bootstrap,
-``weather`` sets the network's faults, ``equipment`` configures single servers, and ``charter`` is
-the membership. ``put_back`` restores a disk image, and ``cut_at_save`` crashes a server at its next
-save. ``Stage`` drives such a cluster by text commands.
-"""
+"""Tests how a server detects that its disk was rolled back to an older copy."""
 
 from dataclasses import replace
 from random import Random

@@ -1,12 +1,4 @@
-"""
-Tests the incremental checkpoints of the SQLite storage.
-
-If a state machine is keyed (its state is a map), a checkpoint appends only the changed entries to a
-log of blocks. Superseded entries are garbage, which is eventually collected. The row in the table
-``snapshot`` names the checkpoint's link (``instance``) and the blocks that it needs.
-
-``save_after`` applies links to a state, and returns the resulting ``Save`` without writing it.
-"""
+"""Tests the incremental checkpoints of the SQLite storage."""
 
 import gc
 import shutil

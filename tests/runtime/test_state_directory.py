@@ -1,10 +1,4 @@
-"""
-Tests state files that are missing, moved, linked or replaced, before or after a server starts.
-
-``Disk`` opens server A's storage in one format. The lock file records which state file was used
-last, and its number of saves. A running server that loses its files rescues its state into
-``A.rescued``. A storage reports warnings to the callback ``tell``.
-"""
+"""Tests state files that are missing, moved, linked or replaced, before or after a start."""
 
 import errno
 import fcntl

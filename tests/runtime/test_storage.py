@@ -1,12 +1,4 @@
-"""
-Tests that no storage format loses a saved state, or loads a damaged or stale one.
-
-A storage holds a server's durable state and a history of decided links. In the state, ``birth`` is
-the server's incarnation id, ``founding`` is link 0, ``founders`` are the initial members, and
-``instance`` is the link in progress. A ``NewMaster`` link grants or renews a lease, and its ``bid``
-identifies the request for that lease. ``Nothing`` is a no-op link, and ``Updates`` holds client
-commands. ``Register`` and ``Dictionary`` are state machines.
-"""
+"""Tests that no storage format loses a saved state, or loads a damaged or stale one."""
 
 import errno
 import fcntl

@@ -1,8 +1,4 @@
-"""
-Tests Pub/Sub subscriptions, including Redis Sentinel's announcements of a new master.
-
-``ManualServer`` is a server with fake connections, whose clock the test advances.
-"""
+"""Tests Pub/Sub subscriptions, including Redis Sentinel's announcements of a new master."""
 
 from itertools import count
 from typing import Any

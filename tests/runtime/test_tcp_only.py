@@ -1,9 +1,4 @@
-"""
-Tests the mode that sends all peer messages over TCP, and the backoff between reconnections.
-
-``MessengerHarness`` is server A's peer transport on fake sockets, and records the attempts to
-connect. A connection counts as successful once it has lasted ``PROOF_SECONDS``.
-"""
+"""Tests the mode that sends all peer messages over TCP, and the backoff between reconnections."""
 
 from dataclasses import replace
 

@@ -1,10 +1,4 @@
-"""
-Tests how servers exchange messages over UDP: receiving, sending, listening and DNS lookups.
-
-``MessengerHarness`` is server A's peer transport on fake sockets. ``Sync`` reports a server's
-position in the chain. ``WhereAreYou`` asks for that position, and its ``birth`` is the sender's
-incarnation id. ``Charter`` holds the cluster's members and its replicated settings (``Rules``).
-"""
+"""Tests how servers exchange messages over UDP: receiving, sending, listening and DNS lookups."""
 
 import errno
 import os

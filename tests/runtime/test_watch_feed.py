@@ -3,8 +3,7 @@ Tests the stream of key changes that a server sends to a watching client.
 
 The client gets each change once and in order, as ["change", link, offset in the link, key, value].
 A heartbeat is ["beat", link in progress]. If the server's bounded change log lacks some changes,
-the stream ends with ["gap", last missing link]. The key None stands for the whole state. A
-``ChangeLog`` is created with the number of its first link.
+the stream ends with ["gap", last missing link]. The key None stands for the whole state.
 """
 
 import json

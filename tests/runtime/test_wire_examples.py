@@ -1,8 +1,4 @@
-"""
-The codec still reads and writes the examples in stored/, which pin the format between servers.
-
-A link of the kind "nothing" is a no-op, and the "founding" link bootstraps a chain.
-"""
+"""The codec reads and writes the examples in stored/, which pin the format between servers."""
 
 import json
 

@@ -1,10 +1,4 @@
-"""
-Tests binary keys and values on their way from a client to the state and back.
-
-The state holds strings. Keys are escaped (``text_of``), and so are values before version 4 of the
-state machine, which stores them in base64. ``MULTIPAXOS PROPOSE`` submits a command with a request
-id. ``MULTIPAXOS TOGETHER`` is a batch in JSON, where ``PACKED`` indicates base64.
-"""
+"""Tests binary keys and values on their way from a client to the state and back."""
 
 from collections.abc import Callable
 
@@ -95,7 +89,6 @@ def test_a_binary_value_may_be_as_long_as_a_text(cluster: Cluster) -> None:
 
 
 def test_only_a_built_in_machine_gets_base64_values() -> None:
-    # Dictionary is the key-value state machine. Register also has one value without a key.
     class CustomMachine(Dictionary):
         pass
 

@@ -1,11 +1,4 @@
-"""
-Tests that requests blocked by a slow Lua script neither fail nor use up other clients' limits.
-
-A slow script blocks writes to its keys, while other writes overtake it. The master reports blocked
-requests to a follower with the message ``Held``. In these tests, the comment ``-- slow`` makes a
-script take ``slow_seconds`` of virtual time. Clients connect to a server or to our Redis proxy. A
-request's cost estimates the work of applying it.
-"""
+"""Requests blocked by a slow Lua script neither fail nor use up other clients' limits."""
 
 from collections.abc import Callable
 from typing import Any

@@ -1,8 +1,7 @@
 """
 Tests the check whether concurrent writes have invalidated what a slow Lua script read.
 
-The state is a persistent hash trie (``immutables.Map``). ``changed_keys`` compares two versions,
-and skips the subtrees that they share.
+``changed_keys`` compares two versions, and skips the subtrees that they share.
 """
 
 from random import Random

@@ -1,9 +1,4 @@
-"""
-Tests that batching the Lua scripts of several clients is invisible to those clients.
-
-The I/O worker is a server's fast path: it takes over client connections, reads them with epoll, and
-submits their requests together.
-"""
+"""Tests that batching the Lua scripts of several clients is invisible to those clients."""
 
 import select
 import socket

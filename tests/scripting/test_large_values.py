@@ -1,9 +1,4 @@
-"""
-Tests that large values between a Lua script and Python are bounded, and converted in steps.
-
-``FakeSandboxHost`` runs a script without a server. The script times out once the sandbox has
-checked *stop_checks_max* times whether it must stop.
-"""
+"""Tests that large values between a Lua script and Python are bounded, and converted in steps."""
 
 import json
 import tracemalloc

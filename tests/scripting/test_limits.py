@@ -1,10 +1,4 @@
-"""
-Tests that a Lua script can be stopped at any point, and cannot harm the server's process.
-
-``FakeSandboxHost`` runs a script without a server. The script times out once the sandbox has
-checked *stop_checks_max* times whether it must stop. An execution's ``workspace`` is the script's
-private copy of the keyspace, and ``Dictionary`` is the state machine that executes Redis commands.
-"""
+"""Tests that a Lua script can be stopped at any point, and cannot harm the server's process."""
 
 import sys
 from itertools import count

@@ -1,10 +1,4 @@
-"""
-Tests how Lua scripts run while the state machine's version is below 7.
-
-Each server runs its clients' scripts on its own copy of the data. It proposes their writes as a
-transaction, on the condition that the values read (or their fingerprints) are unchanged. After a
-conflict, servers queue for their turn. ``cut_off`` holds the partitioned servers.
-"""
+"""Tests how Lua scripts run while the state machine's version is below 7."""
 
 from random import Random
 

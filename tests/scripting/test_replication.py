@@ -1,10 +1,4 @@
-"""
-Tests that Lua scripts are atomic and linearizable, and that their writes reach all servers.
-
-The server that proposes a link runs its scripts (in the replica's ``evaluator``), and replicates
-only their effects. ``cut_off`` holds the partitioned servers. The comment ``-- slow`` makes a
-script slow in virtual time.
-"""
+"""Tests that Lua scripts are atomic and linearizable, and that their writes reach all servers."""
 
 from collections import Counter
 from typing import Any

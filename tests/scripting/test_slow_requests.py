@@ -1,9 +1,7 @@
 """
 Tests the cost of slow Lua scripts and transactions, and their effect on the writes behind them.
 
-ACQUIRE and RELEASE are the lock commands of ``Dictionary``, the key-value state machine. Here "a/l"
-is the lock, "a/q" its wait queue, and "a/q/b:x" a waiter's queue entry. A release notifies the next
-waiter. A client's *route* leads to the master, a follower or our Redis proxy.
+"a/l" is the lock, "a/q" its wait queue, and "a/q/b:x" a waiter's queue entry.
 """
 
 from random import Random

@@ -1,12 +1,4 @@
-"""
-Tests slow Lua scripts, and scripts that process large backlogs of job queues.
-
-A slow script runs in the background, and blocks later writes to its keys. Other writes, such as
-lock renewals, overtake it. If what it read has changed by the time it ends, it runs again.
-
-The replica's ``evaluator`` runs scripts, each on a private copy of the keyspace (``workspace``). In
-these tests, the comment ``-- slow`` makes a script take ``slow_seconds`` of virtual time.
-"""
+"""Tests slow Lua scripts, and scripts that process large backlogs of job queues."""
 
 from random import Random
 from typing import Any
@@ -261,7 +253,7 @@ def test_a_script_is_exempt_from_the_command_cost_limit_of_version_8() -> None:
         local due = redis.call('zrangebyscore', KEYS[1], '-inf', 1199)
         if redis.call('zremrangebyscore', KEYS[1], '-inf', 1199) == #due then return due end
     """
-    # The version is that of the state machine. A command's cost is its estimated running time.
+    # The version is that of the state machine.
     client = Cluster(version=8).connect()
     client.ask("ZADD", "z", *(argument for n in range(2000) for argument in (n, f"task{n}")))
 

@@ -1,11 +1,4 @@
-"""
-Tests of TLS on a server's ports: flow control, timeouts, certificate checks and renewal.
-
-``TlsPort`` is an in-memory client port with a fake clock and a fake cluster: ``service.answer``
-completes the pending command with a ``Chosen`` (committed) result. A client's ``exchange`` sends
-bytes and returns what it has received. ``client_ca_file`` makes client certificates mandatory, and
-``user_ca_file`` makes them optional.
-"""
+"""Tests of TLS on a server's ports: flow control, timeouts, certificate checks and renewal."""
 
 import gc
 import ssl

@@ -1,8 +1,4 @@
-"""
-The openssl command in docs/security.md makes a client certificate that a server accepts.
-
-``blocks_in`` returns a page's code blocks. ``TlsPort`` is a server's client port, in memory.
-"""
+"""The openssl command in docs/security.md makes a client certificate that a server accepts."""
 
 import shutil
 import ssl

@@ -1,8 +1,4 @@
-"""
-Tests of the TLS handshake queue, which limits handshakes to a time slice per event loop iteration.
-
-``TlsPort`` is a server's client port, in memory and with a fake clock.
-"""
+"""The TLS handshake queue limits handshakes to a time slice per event loop iteration."""
 
 import ssl
 

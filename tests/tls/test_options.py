@@ -1,8 +1,4 @@
-"""
-Tests of how command-line options, URLs and cluster.toml determine a client's TLS settings.
-
-``parse_via`` parses ``--via``, the list of servers to connect to.
-"""
+"""Tests of how command-line options, URLs and cluster.toml determine a client's TLS settings."""
 
 from pathlib import Path
 

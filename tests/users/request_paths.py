@@ -2,8 +2,7 @@
 The paths by which a command can reach a server, so that tests can check permissions on each.
 
 Each path is a function that sends a command and returns the replies. Some paths also send a read of
-``ALLOWED_KEY``. A client's ``ask`` sends a command and waits for the reply. ``text_of`` encodes
-bytes as the state machine's strings. The I/O worker is the server's fast path for client sockets.
+``ALLOWED_KEY``.
 """
 
 import json

@@ -1,11 +1,4 @@
-"""
-Tests of the audit log, which records who wrote which keys, and of logging admin commands.
-
-``ServerWithUsers`` is a one-server cluster in virtual time. A user's rights are lists of key
-prefixes, and the default password is "pw". A client's ``ask`` sends a command and returns the
-reply. ``REQUEST_PATHS`` has a function for each way to send a command, such as in a pipeline, a
-transaction or a script.
-"""
+"""Tests of the audit log, which records who wrote which keys, and of logging admin commands."""
 
 import json
 import logging

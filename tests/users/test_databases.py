@@ -1,10 +1,7 @@
 """
 A user may use only the Redis databases that the users' file lists, by default only database 0.
 
-The user "earlier" has no such list, as in the files of earlier releases. ``ServerWithUsers`` is a
-one-server cluster in virtual time. A user's rights are lists of key prefixes, and the default
-password is "pw". A client's ``ask`` sends a command and returns the reply. ``REQUEST_PATHS`` has a
-function for each way to send a command, such as in a pipeline, a transaction or a script.
+The user "earlier" has no such list, as in the files of earlier releases.
 """
 
 import json

@@ -1,9 +1,4 @@
-"""
-A manual edit of the newest users' file wins, even if it restores an earlier file's content.
-
-The users' file defines accounts and permissions, and servers replicate its newest edition
-(version). The stamp is the version line that the command-line tool writes into the file.
-"""
+"""A manual edit of the newest users' file wins, even if it restores an earlier file's content."""
 
 from multipaxos.configuration.user_editions import edition_of, with_new_stamp
 

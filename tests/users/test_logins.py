@@ -1,10 +1,4 @@
-"""
-Tests of logging in: passwords, certificates, throttling, and reloading the users' file.
-
-``ServerWithUsers`` is a one-server cluster in virtual time. A user's rights are lists of key
-prefixes, and the default password is "pw". A client's ``ask`` sends a command and returns the
-reply. The shared password ("root" here) works like Redis's ``requirepass``.
-"""
+"""Tests of logging in: passwords, certificates, throttling, and reloading the users' file."""
 
 import ssl
 from pathlib import Path

@@ -1,11 +1,7 @@
 """
 The newest users' file reaches all servers through the chain, and an older file never wins.
 
-The users' file defines accounts and permissions. Its edition (version) comes from the stamp, a
-first line that the command-line tool writes. The user "leaver" is in ``OLD_FILE`` but not in
-``NEW_FILE``. The charter is the replicated cluster configuration, which includes the users.
-``go_on_alone`` forces a new one-member cluster, which is called a recovery. ``Cluster`` runs real
-servers in virtual time, and "ABC" means the servers A, B and C.
+The user "leaver" is in ``OLD_FILE`` but not in ``NEW_FILE``.
 """
 
 import json

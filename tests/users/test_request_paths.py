@@ -3,12 +3,6 @@ Tries every declared command, on every request path, as a user who lacks the per
 
 The commands come from their declarations, so a new command is covered automatically. The tests find
 the key arguments from the usage line, independently of the code under test.
-
-``ServerWithUsers`` is a one-server cluster in virtual time. A user's rights are lists of key
-prefixes, and the default password is "pw". A client's ``ask`` sends a command and returns the
-reply. ``REQUEST_PATHS`` has a function for each way to send a command, such as in a pipeline, a
-transaction or a script. ``MACHINE`` is the Redis-like state machine. Its ``dated`` injects the
-timestamp or random seed that a command needs, and ``text_of`` encodes bytes as its strings.
 """
 
 from collections.abc import Iterator
@@ -140,7 +134,7 @@ def request_paths_for(name: str) -> dict[str, RequestPath]:
 
 
 def replicated_state(cluster: ServerWithUsers) -> object:
-    """Return the chain id, the data, and the charter (members and replicated settings)."""
+    """Return the chain id, the data, and the charter."""
     replica = cluster.server.replica
     return replica.chain_id, replica.snapshot.value, replica.snapshot.charter
 

@@ -1,12 +1,4 @@
-"""
-Tests of permissions for key listings, scripts, watches, retries and administration.
-
-``ServerWithUsers`` is a one-server cluster in virtual time. A user's rights are lists of key
-prefixes, and the default password is "pw". A client's ``ask`` sends a command and returns the
-reply. Besides the keys, there is one "keyless" value, which GET and SET access without a key.
-``MULTIPAXOS WATCH link offset`` streams changes. ``MULTIPAXOS PROPOSE client sequence link`` sends
-a command with a request id, so that retries are deduplicated.
-"""
+"""Tests of permissions for key listings, scripts, watches, retries and administration."""
 
 import json
 from pathlib import Path

@@ -1,10 +1,7 @@
 """
-Tests of permissions for Pub/Sub and blocking commands. Channels use the same prefixes as keys.
+Tests of permissions for Pub/Sub and blocking commands.
 
-``ServerWithUsers`` is a one-server cluster in virtual time. A user's rights are lists of key
-prefixes, and the default password is "pw". A client's ``ask`` sends a command and returns the
-reply. ``REQUEST_PATHS`` has a function for each way to send a command, such as in a pipeline, a
-transaction or a script.
+Channels use the same prefixes as keys.
 """
 
 import json

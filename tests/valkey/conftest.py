@@ -1,4 +1,4 @@
-"""Fixtures for testing keepers, which supervise Valkey and store its writes in the cluster."""
+"""Fixtures for testing keepers."""
 
 import asyncio
 from collections.abc import Iterator

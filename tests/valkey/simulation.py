@@ -1,9 +1,8 @@
 """
 Runs real keepers in virtual time, with models of the cluster and of Valkey.
 
-A keeper supervises one Valkey process and stores its replication stream as a log in the cluster's
-keys. The primary's output gate holds each reply until the writes before it are stored. Standbys
-replay the log, and take over when the primary fails.
+A new ``chain`` id means a restored or new cluster. A write of an empty value deletes a key. The key
+``poison`` crashes a standby's Valkey, and the key ``unloadable`` corrupts a snapshot.
 """
 
 import asyncio

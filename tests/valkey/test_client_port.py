@@ -1,9 +1,4 @@
-"""
-Tests the client port of a keeper: the process that runs a Valkey and replicates its writes.
-
-Each keeper forwards its clients to the primary's Valkey. There, an output gate holds each reply
-back until the preceding writes are stored in the Paxos cluster. A term is one primary's tenure.
-"""
+"""Tests the client port of a keeper."""
 
 from typing import Any
 

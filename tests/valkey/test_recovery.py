@@ -1,16 +1,4 @@
-"""
-Tests that a Valkey's stored data stays loadable, and that the last good copy is never discarded.
-
-A keeper runs a Valkey as primary or standby. The primary stores a snapshot and a log of writes as
-keys in the Paxos cluster. The log head is the key that describes both, and names the term (one
-primary's tenure). If these keys are deleted, the keepers save their data to RDB files, and store a
-deletion notice that says which file to import.
-
-In the simulation, ``keys`` are the cluster's keys, and a new ``chain`` id means a restored or new
-cluster. ``write`` returns all of Valkey's data, and an empty value deletes a key. The key
-``poison`` crashes a standby's Valkey, and the key ``unloadable`` corrupts a snapshot.
-``valkey.values`` is Valkey's configuration.
-"""
+"""A Valkey's stored data stays loadable, and the last good copy is never discarded."""
 
 from io import BytesIO
 from pathlib import Path

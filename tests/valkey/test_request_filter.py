@@ -1,10 +1,4 @@
-"""
-Tests the filter between clients and a Valkey whose writes multipaxos replicates.
-
-The filter refuses a command by replacing its name with the reason, which Valkey then quotes in its
-error. It wraps a nondeterministic write in a Lua script, so that the effects are replicated.
-``request`` encodes a command in RESP.
-"""
+"""Tests the filter between clients and a Valkey whose writes multipaxos replicates."""
 
 import pytest
 from harness.virtual.clients import request

@@ -1,5 +1,5 @@
 """
-Tests how a keeper, the process that runs a Valkey and replicates it, reads the user's valkey.conf.
+Tests how a keeper reads the user's valkey.conf.
 
 Clients connect to the keeper instead of Valkey, so the keeper must enforce the file's access
 restrictions itself, or refuse to start.

@@ -1,12 +1,4 @@
-"""
-Tests that snapshots bound a Valkey's stored data, and that reaching the quota loses no write.
-
-A keeper runs a Valkey. During its term as primary, it stores a log of writes and snapshots in the
-Paxos cluster. The log head describes both; its ``parts`` are the snapshot chunks. The ballast is a
-filler key that is deleted to free space in a full cluster.
-
-The simulation's ``write`` returns all of Valkey's data, and an empty value deletes a key.
-"""
+"""Tests that snapshots bound a Valkey's stored data, and that reaching the quota loses no write."""
 
 import pytest
 from tests.valkey.simulation import KeeperHost, KeeperSimulation, quota_bytes

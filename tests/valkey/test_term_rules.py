@@ -1,12 +1,4 @@
-"""
-Tests the rules of a term directly, because end-to-end tests rarely reach them.
-
-A term is the period in which one Valkey primary, or one import of an RDB file, may write the log
-that is stored in the Paxos cluster. It begins by replacing the log head, which fences all earlier
-terms. The head is the key that describes the log and the snapshot chunks (``parts``). A keeper is
-the process that runs a Valkey. A deletion notice tells operators that the stored data is gone and
-must be imported.
-"""
+"""Tests the rules of a term directly, because end-to-end tests rarely reach them."""
 
 import asyncio
 import io

@@ -1,13 +1,4 @@
-"""
-Tests what Valkey's clients see during failovers: no lost write, and no stale read.
-
-A keeper is our process that runs a Valkey. During its term as primary, it appends Valkey's writes
-to a log in the Paxos cluster, and its output gate holds replies back until they are stored. The log
-head is the key that names the term and the log chunks (``pieces``).
-
-In the simulation, a request without values is a read, and each reply contains all of Valkey's data.
-``send_request`` returns a list to which the reply is appended later.
-"""
+"""Tests what Valkey's clients see during failovers: no lost write, and no stale read."""
 
 from collections.abc import Callable
 from contextlib import closing

@@ -1,9 +1,4 @@
-"""
-Tests that CLIENT KILL closes the matching connections without losing a reply.
-
-The servers A, B and C run in virtual time. ``cluster.ask`` sends a command and returns its reply.
-``cluster.connect("A", command)`` returns a client of A that has sent the command.
-"""
+"""Tests that CLIENT KILL closes the matching connections without losing a reply."""
 
 import pytest
 from harness.virtual.cluster import Cluster

@@ -1,9 +1,4 @@
-"""
-Tests that servers log why the master changed, and whether a start follows a crash.
-
-The servers A, B and C run in virtual time. Those in ``cluster.cut_off`` are partitioned from all
-peers. ``cluster.ask`` sends a command to the master and returns its reply.
-"""
+"""Tests that servers log why the master changed, and whether a start follows a crash."""
 
 import logging
 import shutil

@@ -1,9 +1,4 @@
-"""
-Tests that a server serves clients in time slices, so that they cannot starve its peers and timers.
-
-The cluster runs on a Twisted reactor in virtual time. ``ask`` sends a command and returns its
-reply. ``Answered`` is the master's response to a read that a follower has forwarded.
-"""
+"""A server serves clients in time slices, so that they cannot starve its peers and timers."""
 
 from collections.abc import Callable
 
@@ -78,7 +73,7 @@ def test_costly_reads_at_the_master_are_spread_over_event_loop_iterations(
     """The master answers reads synchronously, so they are never in flight."""
     element = "x" * 20_000
     cluster.ask(f"HSET h f {element}")
-    # Admission control limits requests by their cost, an estimate of processor time.
+    # Admission control limits requests by their cost.
     cost_limit = 5 * SEND_COST_PER_CHARACTER * len(element)
     for module in (admission, admission_queue):
         monkeypatch.setattr(module, "IN_FLIGHT_COST_MAX", cost_limit)

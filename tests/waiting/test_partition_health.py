@@ -3,10 +3,6 @@ Tests that all health reports are correct under every network partition of three
 
 An unhealthy server must also release its waiting clients: a waiter (blocked in BLPOP), a Pub/Sub
 subscriber, and a watcher (which streams key changes with MULTIPAXOS WATCH).
-
-The cluster runs in virtual time, and ``ask`` returns a command's reply. A server's ``instance`` is
-the number of its next link. ``WhereAreYou`` and ``IAmAt`` are the peers' probe and its response.
-The charter is the replicated membership, and ``since`` is its version.
 """
 
 import json

@@ -1,13 +1,4 @@
-"""
-Tests blocking pops: each element goes to exactly one client, and never to a disconnected client.
-
-A waiter is a blocked client. It waits at its own server, which proposes a pop only once an element
-is available. If the client disconnects, the server withdraws the pop or pushes the element back.
-
-The servers A, B and C run in virtual time. ``ask`` returns a command's reply, and ``read`` returns
-all replies so far. ``discard_recent_links`` forces a lagging server to catch up from a snapshot.
-``MULTIPAXOS PROPOSE`` sends a command with a client id and sequence number, to deduplicate retries.
-"""
+"""Blocking pops: each element goes to exactly one client, and never to a disconnected client."""
 
 from collections import Counter
 from pathlib import Path

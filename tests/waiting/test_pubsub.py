@@ -1,12 +1,4 @@
-"""
-Tests Pub/Sub: a subscriber gets each message once and in the chain's order, or is disconnected.
-
-The servers A, B and C run in virtual time. ``ask`` returns a command's reply, and ``read`` returns
-all replies so far. ``discard_recent_links`` forces a lagging server to catch up from a snapshot.
-
-Of the ``MULTIPAXOS`` subcommands, ``PROPOSE`` sends a command with a request id, ``RULES SET``
-changes a replicated setting, and ``WATCH`` streams key changes from a link number (``instance``).
-"""
+"""Pub/Sub: a subscriber gets each message once and in the chain's order, or is disconnected."""
 
 from typing import Any
 

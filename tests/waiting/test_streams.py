@@ -1,10 +1,4 @@
-"""
-Tests blocking reads of Redis streams, and that ids and idle times never decrease in a failover.
-
-The servers A, B and C run in virtual time. ``ask`` returns a command's reply, and ``read`` returns
-all replies so far. Streams need version 7 of the state machine, which a cluster switches to when
-its upgrade is finished.
-"""
+"""Tests blocking reads of streams, and that ids and idle times never decrease in a failover."""
 
 import time
 from typing import Any

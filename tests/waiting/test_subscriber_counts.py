@@ -1,10 +1,4 @@
-"""
-Tests that PUBLISH and PUBSUB count the subscribers of the whole cluster.
-
-Each server reports its own counts to its peers in ``Subscribers`` messages. The servers A, B and C
-run in virtual time. ``ask`` returns a command's reply. ``MULTIPAXOS PROPOSE`` sends a command with
-a request id, as the Python client does.
-"""
+"""Tests that PUBLISH and PUBSUB count the subscribers of the whole cluster."""
 
 from typing import Any
 

@@ -4,9 +4,6 @@ Tests that WATCH detects every write, even if it was undone. The job queue arq r
 A transaction carries an ``UNWRITTEN`` condition: its keys were not written since a given link. The
 proposer checks it against a bounded history of writes. Until an upgrade from version 7 or older of
 the state machine is finished, the client's own server checks the keys instead.
-
-The servers A, B and C run in virtual time. ``ask`` returns a command's reply, and ``ask_all`` the
-replies to a pipeline. ``discard_recent_links`` forces a lagging server to catch up from a snapshot.
 """
 
 from collections.abc import Iterator
@@ -241,7 +238,7 @@ def test_a_proposer_without_a_write_history_aborts_the_transaction(cluster: Clus
 def test_transactions_on_different_keys_share_a_link(cluster: Cluster) -> None:
     race_transactions(cluster, [*"abcdefg"], [False] * 7, gap=0)
 
-    # Count the client requests (updates) with a WATCH condition in each link.
+    # Count the updates with a WATCH condition in each link.
     counts = [
         sum(bool(request_watch(update.command)) for update in updates_in(link))
         for link in cluster.links["A"]
