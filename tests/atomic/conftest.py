@@ -1,4 +1,4 @@
-"""Fixtures: fake key-value servers with scriptable faults, and a blocking client (``Value``)."""
+"""Fixtures: fake key-value servers with scriptable faults, and ``store``, their client."""
 
 from collections.abc import Iterator
 

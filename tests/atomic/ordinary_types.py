@@ -1,5 +1,5 @@
 """
-Sample types and values for ``ReplicatedDict``, our typed mapping that stores values as JSON.
+Sample types and values for ``ReplicatedDict``.
 
 ``ordinary_types.json`` has the expected JSON of the values.
 """

@@ -1,7 +1,7 @@
 """
 An asyncio client in virtual time, in which the test decides how each request is delivered.
 
-It serves the tests of atomic functions (``store.atomic``), which run as optimistic transactions.
+It serves the tests of atomic functions.
 """
 
 import asyncio

@@ -1,11 +1,4 @@
-"""
-Tests what an atomic function reads and writes, and how concurrent calls share a commit.
-
-``store.atomic`` runs a function on ``ReplicatedDict`` objects as an optimistic transaction. An
-attempt is aborted and retried if it needs a key that is not fetched yet, or on a conflict. After
-repeated conflicts a call reserves its keys, which makes other atomic calls wait. ``store`` is a
-client (class ``Value``) of three fake servers.
-"""
+"""Tests what an atomic function reads and writes, and how concurrent calls share a commit."""
 
 import asyncio
 import contextvars

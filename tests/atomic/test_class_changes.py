@@ -1,9 +1,7 @@
 """
 Tests schema changes: old and new versions of a class share one typed ``ReplicatedDict``.
 
-The tests follow the user guide's table on changing a class. Values are stored as JSON, and a write
-preserves stored fields that the writer's class lacks. ``store`` is a client of fake servers, and
-``store.atomic`` runs a function as an optimistic transaction.
+The tests follow the user guide's table on changing a class.
 """
 
 import copy

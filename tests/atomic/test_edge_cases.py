@@ -1,11 +1,4 @@
-"""
-Tests edge cases of atomic functions: a call has exactly the effect that its caller sees.
-
-``store.atomic`` runs a function on ``ReplicatedDict`` objects as an optimistic transaction, which
-may take several attempts. After repeated conflicts, a call creates a reservation key that makes
-other calls wait. ``store`` is a client (class ``Value``) of fake servers. Recipes are the client's
-coordination primitives, such as locks and queues.
-"""
+"""Tests edge cases of atomic functions: a call has exactly the effect that its caller sees."""
 
 import asyncio
 import inspect

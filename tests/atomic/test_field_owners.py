@@ -2,8 +2,7 @@
 Tests with random edits that unknown fields stay with the record that they belong to.
 
 When old code writes to a typed ``ReplicatedDict``, it must preserve stored fields that only newer
-code declares. Here that field is ``owner``, a number that identifies its record. ``store`` is a
-client (class ``Value``) of fake servers; ``store.atomic`` runs a function as a transaction.
+code declares. Here that field is ``owner``, a number that identifies its record.
 """
 
 import json

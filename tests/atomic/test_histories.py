@@ -1,8 +1,7 @@
 """
 Tests that atomic functions are strictly serializable, with random programs and faults.
 
-``store.atomic`` runs a function on ``ReplicatedDict`` objects as an optimistic transaction. Here
-the last write of each call increments a key of its own, its receipt. The cluster's change log
+The last write of each call increments a key of its own, its receipt. The cluster's change log
 therefore gives the order of the calls. The programs are then replayed in that order on a plain
 dict.
 """

@@ -1,10 +1,7 @@
 """
 Tests when an atomic function reads, backs off, reserves its keys and times out.
 
-``store.atomic`` runs a function on ``ReplicatedDict`` objects as an optimistic transaction. After
-repeated conflicts, a call reserves its keys: it creates marker keys with a TTL, which make other
-atomic calls wait. Concurrent asyncio calls are batched into one commit, while threads (using the
-blocking client, ``Value``) queue for a contended key.
+Concurrent asyncio calls are batched into one commit, while threads queue for a contended key.
 """
 
 import asyncio

@@ -1,13 +1,4 @@
-"""
-Tests that old code preserves the fields that new code has added, as in a rolling deployment.
-
-A typed ``ReplicatedDict`` stores objects as JSON. Stored fields that the reader's class lacks are
-unknown fields. ``ORIGIN_REGISTRY`` remembers them for each decoded object, so that a write can
-restore them. A new object inherits the unknown fields of the object that it replaces.
-
-``store`` is a client (class ``Value``) of fake servers, and ``store.atomic`` runs a function as an
-optimistic transaction.
-"""
+"""Tests that old code preserves the fields that new code has added, as in a rolling deployment."""
 
 import gc
 import json

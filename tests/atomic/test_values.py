@@ -1,10 +1,4 @@
-"""
-Tests that a typed ``ReplicatedDict`` checks its values.
-
-The dict stores values as JSON. It warns if a value would not survive the round trip, and enforces
-pydantic's constraints. ``store`` is a client (class ``Value``) of fake servers, and
-``store.atomic`` runs a function as an optimistic transaction.
-"""
+"""Tests that a typed ``ReplicatedDict`` checks its values."""
 
 import json
 import threading

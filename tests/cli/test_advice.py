@@ -1,9 +1,7 @@
 """
 Tests that the commands which our messages recommend work as they are printed.
 
-``multipaxos.join`` starts servers from an application, with a list of replicas and a shared secret,
-so its clusters need different advice. ``rules set`` changes a replicated setting. ``keygen
---running`` adds a key to a running cluster, and ``--next`` advances the key rotation.
+The clusters of ``multipaxos.join`` need different advice.
 """
 
 import re

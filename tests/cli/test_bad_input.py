@@ -1,9 +1,4 @@
-"""
-Tests that bad input and I/O errors give a clear message and an exit code, never a traceback.
-
-``client A v`` writes v through server A. ``--via`` selects the servers to contact, ``--without``
-disables a protocol feature (a strategy), and ``--lab`` serves the web viewer.
-"""
+"""Tests that bad input and I/O errors give a clear message and an exit code, never a traceback."""
 
 import os
 import shlex

@@ -1,9 +1,4 @@
-"""
-Tests that ``multipaxos bench``, the load generator, rejects bad options before it starts.
-
-It starts its own servers, unless ``--via`` gives the addresses of running servers. ``--state``
-selects their state machine: a single value (register) or a key-value store (dictionary).
-"""
+"""Tests that ``multipaxos bench`` rejects bad options before it starts."""
 
 import socket
 from pathlib import Path

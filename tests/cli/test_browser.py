@@ -1,4 +1,4 @@
-"""Tests when the lab, our web viewer, opens a browser. A GenericBrowser runs in the terminal."""
+"""Tests when the lab opens a browser. A GenericBrowser runs in the terminal."""
 
 import webbrowser
 

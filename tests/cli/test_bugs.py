@@ -1,10 +1,4 @@
-"""
-Tests ``multipaxos bugs``, which describes the deliberate bugs that can be injected for teaching.
-
-``simulate`` finds them by random simulation, and ``explore`` by model checking. I1, I4 and so on
-number the invariants. A bug's ``met`` says where it occurs in practice. ``Stage`` runs a script on
-a simulated cluster; if ``tolerant``, it records violations instead of raising them.
-"""
+"""Tests ``multipaxos bugs``, which describes the bugs that can be injected for teaching."""
 
 import json
 import re

@@ -1,9 +1,4 @@
-"""
-Tests ``multipaxos simulate --keep``, which saves a campaign's progress so that it can resume.
-
-A campaign is a series of seeded simulation runs. ``--faults calm`` selects a mild fault profile,
-and ``--bug`` injects a bug. I8 is the invariant that state is saved before messages are sent.
-"""
+"""Tests ``multipaxos simulate --keep``, which saves a campaign's progress so that it can resume."""
 
 import json
 import shlex

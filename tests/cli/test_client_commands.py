@@ -1,10 +1,4 @@
-"""
-Tests the requests, output and exit codes of ``multipaxos get``, ``set``, ``watch`` and the like.
-
-The fixtures are fake clusters, named after their state machines. ``dictionary`` stores values by
-key, ``register`` also has one value without a key, and ``first_register`` has only that value.
-``--via`` selects the servers to contact, and ``rules set`` changes a replicated setting.
-"""
+"""The requests, output and exit codes of ``multipaxos get``, ``set``, ``watch`` and others."""
 
 import json
 import signal

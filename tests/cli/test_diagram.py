@@ -1,9 +1,4 @@
-"""
-Tests ``multipaxos diagram``, which draws traces (event logs) as a space-time diagram.
-
-The traces come from a simulated cluster; ``founded`` skips its bootstrap. "2.A" is proposal number
-2 of server A.
-"""
+"""Tests ``multipaxos diagram``, which draws traces as a space-time diagram."""
 
 import json
 from collections.abc import Callable

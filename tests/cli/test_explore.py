@@ -1,9 +1,4 @@
-"""
-Tests the output and the errors of ``multipaxos explore``, the model checker.
-
-The roles model is single-decree Paxos, and the chain model covers several links. ``--bug`` injects
-a deliberate bug. I1 and I10 number invariants, and "2.A" is proposal number 2 of server A.
-"""
+"""Tests the output and the errors of ``multipaxos explore``."""
 
 import re
 from pathlib import Path

@@ -1,9 +1,4 @@
-"""
-Tests the output of ``multipaxos history``, which lists the decided links.
-
-``NewMaster`` grants or renews a lease. Its ``bid`` is a random id, or else the number of renewals
-that storage has merged into it. ``Nothing`` is a no-op. ``plain`` converts a link to JSON data.
-"""
+"""Tests the output of ``multipaxos history``, which lists the decided links."""
 
 from multipaxos.chain.links import Link, NewMaster, Nothing
 from multipaxos.cli.history import format_history

@@ -2,12 +2,7 @@
 Tests ``multipaxos install``, which deploys a folder made by ``multipaxos setup`` to the hosts.
 
 The first part checks the order of restarts. The second runs a host's ``install.sh`` against fake
-system programs; ``tools/hosts`` uses a real systemd. The fixture ``in_a_folder`` changes to an
-empty directory.
-
-In a status, "rules" are the replicated settings, and "hears" lists the peers in contact. After a
-forced recovery from quorum loss, the new chain "succeeds" the old chain, which is "given up for"
-the new chain. A proxy forwards Redis clients' commands to the servers.
+system programs; ``tools/hosts`` uses a real systemd.
 """
 
 import json

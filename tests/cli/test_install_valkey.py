@@ -1,12 +1,7 @@
 """
 Tests ``multipaxos setup`` and ``install`` for hosts that run a Valkey replicated by our cluster.
 
-``setup`` writes a deployment folder, and ``install`` copies it to the hosts. A, B and C are the
-Paxos servers, and P runs our Redis proxy for them. A forwarder runs no Valkey, and only passes
-connections on. The fixture ``host`` is the root directory of a fake host.
-
-``simulate_install`` returns the steps taken: ``V`` restarts host V, and ``v`` updates it while it
-keeps running. It takes the exit codes of steps, where ``?v`` is the preliminary check of V.
+A, B and C are the servers, P runs their proxy, and V runs a Valkey.
 """
 # ruff: noqa: F811 - fixtures
 

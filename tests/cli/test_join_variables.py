@@ -1,9 +1,4 @@
-"""
-Tests when the command line finds its cluster through the environment variables of ``join``.
-
-``multipaxos.join`` starts a server beside each replica of an application, and reads the peers and
-the secret from these variables. ``--via`` selects the servers to contact.
-"""
+"""Tests when the command line finds its cluster through the environment variables of ``join``."""
 
 import os
 from pathlib import Path

@@ -1,10 +1,4 @@
-"""
-Tests ``multipaxos keygen``, which creates and rotates the key that encrypts peer messages.
-
-Each ``--next`` either adds a new key or drops the old key. ``--running`` adds the first key to a
-running cluster: the file then also has the entry None ("unsealed" in a status), which allows
-unencrypted messages. The fixture ``register`` is a cluster of fake servers.
-"""
+"""Tests ``multipaxos keygen``, which creates and rotates the key that encrypts peer messages."""
 
 import os
 from pathlib import Path

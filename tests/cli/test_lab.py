@@ -1,10 +1,4 @@
-"""
-Tests ``multipaxos lab``, which serves a web viewer for Paxos runs, or saves a run as HTML.
-
-A run comes from a trace (an event log) or from a script of commands for a simulated cluster. A
-scenario is a script, followed by ``----`` and its expected trace. ``founded`` skips the simulated
-cluster's bootstrap.
-"""
+"""Tests ``multipaxos lab``, which serves a web viewer for Paxos runs, or saves a run as HTML."""
 
 import json
 import socket

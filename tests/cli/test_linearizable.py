@@ -1,9 +1,4 @@
-"""
-Tests ``multipaxos linearizable``, which checks a recorded history of client operations.
-
-The history is in Jepsen's EDN format or in JSON Lines. Each verdict (yes, no or unknown) has its
-own message and exit code.
-"""
+"""Tests ``multipaxos linearizable``, which checks a recorded history of client operations."""
 
 import gzip
 from pathlib import Path

@@ -1,11 +1,4 @@
-"""
-Tests the output and the errors of the commands ``members``, ``rules`` and ``recover``.
-
-``members`` lists and changes the membership; an "expected" member was added but does not vote yet.
-``rules`` does the same for the replicated settings. After a majority is permanently lost,
-``recover`` forces a new cluster from one surviving server, whose new chain is the successor of the
-old chain. A proposal id such as ``9.A`` means round 9 of server A.
-"""
+"""Tests the output and the errors of the commands ``members``, ``rules`` and ``recover``."""
 
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path

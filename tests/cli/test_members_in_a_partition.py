@@ -1,10 +1,4 @@
-"""
-Tests the commands ``members`` and ``rules`` while the first configured server is partitioned.
-
-They read and change the charter: the membership and the replicated settings (rules). A member's
-``birth`` is its incarnation id. The fixture ``register`` provides fake servers on localhost that
-replicate a single value.
-"""
+"""Tests the commands ``members`` and ``rules`` while the first configured server is partitioned."""
 
 from dataclasses import replace
 

@@ -1,17 +1,6 @@
 """
 Tests that a single operator mistake neither stops a production cluster nor empties it.
 
-``setup`` writes a deployment folder, here ``main``, and ``install`` rolls it out to the hosts.
-``restore`` starts a successor chain from a backup (``9c61.2`` succeeds ``9c61``). That stops the
-servers of the old chain, unless ``--copy`` makes an independent clone, as it should in a drill (a
-practice restore). A server with "no memory" has no stored state yet.
-
-``simulate_install`` runs ``install`` with fake hosts, and returns its steps and its result. In
-steps and in the keys of exit codes, ``a`` installs server A without a restart, ``(A)`` installs it
-without starting it, ``?a`` checks its host, and ``!a`` asks whether the host has data. Code 255
-means that ssh failed. ``fake_statuses`` takes the members, and then the servers that respond. The
-fixture ``host`` is the root directory of a fake host on which A is installed.
-
 ``tools/hosts`` tests such mistakes end to end.
 """
 

@@ -1,12 +1,4 @@
-"""
-Tests the analysis commands with user-defined messages and state machines.
-
-``simulate`` runs a cluster under random faults, and ``explore`` is the model checker. ``diagram``
-draws a trace, and ``conform`` checks it against the invariants, which have numbers such as I9.
-``--with`` adds a strategy: a mixin that extends the protocol, possibly with messages of its own. A
-state machine's ``forms`` declare its commands, and ``--swaps`` counts compare-and-set requests. A
-campaign is a series of simulated runs, derived from one template plan (``pattern``).
-"""
+"""Tests the analysis commands with user-defined messages and state machines."""
 
 from dataclasses import dataclass
 from itertools import count

@@ -1,8 +1,7 @@
 """
 Tests the checks that ``multipaxos restore`` makes before any server runs.
 
-The command puts a backup into one server's state directory, and the cluster then starts a new chain
-from it. The new chain replaces the old chain and stops its servers, unless ``--copy`` asks for an
+The restored chain replaces the old chain and stops its servers, unless ``--copy`` asks for an
 independent clone. So the command first probes the former servers, listed in ``cluster.former``.
 """
 
@@ -153,7 +152,7 @@ def test_a_users_file_older_than_the_backup_is_refused(
     config: Path, tmp_path: Path, users_version: int, options: str, code: int
 ) -> None:
     """The new chain takes its users from the file, whose version stamp is a timestamp."""
-    # The backup's replicated settings ("rules") record version 7 of the users file.
+    # The backup's rules record version 7 of the users file.
     rules_with_users = b'"rules":{"users_number":7,"users_digest":1,'
     content = make_backup(SMALL_STATE).replace(b'"rules":{', rules_with_users)
     *lines, _ = content.splitlines(keepends=True)
@@ -172,8 +171,8 @@ def test_a_users_file_older_than_the_backup_is_refused(
     assert ("a removed user could return" in result.output) == bool(code)
 
 
-# A probed server replies with its chain, that chain's predecessor ("succeeds"), its position,
-# and the members' incarnation ids ("births").
+# A probed server replies with its chain, that chain's predecessor ("succeeds"), its position, and
+# the members' births.
 REPLY_WITH_QUORUM = RemovalNotice(
     cluster="main", chain="old", succeeds="", link=5, births=("a", "b", "c")
 )

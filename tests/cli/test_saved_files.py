@@ -1,9 +1,4 @@
-"""
-Tests that commands read their input in any common encoding, also compressed or from a pipe.
-
-A trace is the event log of a run. ``conform`` checks it, ``diagram`` draws it, and ``lab`` shows it
-as an interactive web page. ``lab`` also runs scripts, which list proposals and message deliveries.
-"""
+"""Tests that commands read their input in any common encoding, also compressed or from a pipe."""
 
 import gzip
 import json

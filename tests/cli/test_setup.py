@@ -1,12 +1,4 @@
-"""
-Tests ``multipaxos setup``, and the server options in the configuration that it writes.
-
-The command creates or updates a deployment folder, here ``main``. The operator's source files are
-at the top. From them it generates a subfolder for each server, each Redis proxy and the clients,
-with configuration, certificates and secrets, and for hosts a systemd unit and an install script.
-``hold_version`` keeps the cluster from switching to a newer state machine version by itself. A
-drill is a practice restore of a backup, with ``--copy``, which leaves the original cluster running.
-"""
+"""Tests ``multipaxos setup``, and the server options in the configuration that it writes."""
 
 import ssl
 import stat

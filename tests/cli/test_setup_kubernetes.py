@@ -1,9 +1,4 @@
-"""
-Tests that the manifests of ``multipaxos setup --kubernetes`` match each other and the program.
-
-The command writes them into a deployment folder, here ``main``, for the namespace ``store``.
-``hold_version`` keeps the cluster from switching to a newer state machine version by itself.
-"""
+"""The manifests of ``multipaxos setup --kubernetes`` match each other and the program."""
 
 import re
 import shlex

@@ -1,10 +1,4 @@
-"""
-Tests ``multipaxos shell``, a REPL like redis-cli: tokenizing, output, hints and piped input.
-
-The fixtures are fake servers on localhost, named after their state machine: ``dictionary`` is the
-key-value store, ``register`` holds a single value, and ``first_register`` is the register of the
-first release, which has no keys. A state machine's ``forms`` declare its commands.
-"""
+"""Tests ``multipaxos shell``, a REPL like redis-cli: tokenizing, output, hints and piped input."""
 
 import doctest
 import json

@@ -1,18 +1,4 @@
-"""
-Tests ``multipaxos simulate``: its output, its input errors, and its reports of violations.
-
-The command runs a cluster in a deterministic simulation with random faults, and checks numbered
-invariants such as "I9 AppliedOnce". A campaign (``--runs``) is many runs, derived from one template
-plan (``pattern``). A failing run is shrunk, drawn, and printed as a command that reproduces it with
-``--keep-faults``, ``--keep-requests`` and ``--switch-off``.
-
-``--bug`` injects a named, deliberate bug. ``--faults`` sets the fault level: none, calm, rough or
-cruel. ``--focus`` selects a fault profile, ``--variety`` seeds the random settings of swarm
-testing, and ``--founded`` skips the bootstrap. ``--with`` and ``--without`` select strategies, the
-mixins that make up the protocol. ``--state`` selects the state machine: a key-value "dictionary" or
-a single-value "register". In diagrams, ``2.A`` is round 2 of server A, and a "life" is a server's
-incarnation.
-"""
+"""Tests ``multipaxos simulate``: its output, its input errors, and its reports of violations."""
 
 import json
 import re

@@ -1,10 +1,4 @@
-"""
-Tests the message sequence diagram that ``multipaxos simulate`` draws for a violated invariant.
-
-Each test simulates a fault-free run of a bootstrapped (``founded``) cluster, and appends a made-up
-violation to its trace. ``PROMISE_KEPT`` (number I3) and ``HARMLESS_COPY`` are just two examples of
-invariants.
-"""
+"""Tests the sequence diagram that ``multipaxos simulate`` draws for a violated invariant."""
 
 import pickle
 

@@ -1,12 +1,4 @@
-"""
-Tests the table, the alarms and the JSON output of ``multipaxos status``.
-
-The input is each server's status reply, or the error from requesting it. In a status, ``state``
-names the state machine, ``rules`` are the replicated settings (such as both phases' quorum sizes),
-``hears`` lists the reachable peers, and ``users`` is a digest of the users file. A "respected"
-lease is another server's lease, and "no memory" means no stored state yet. ``2.A`` is round 2 of
-server A. A forced recovery after quorum loss replaces chain ``9c61`` by a successor, ``9c61.2``.
-"""
+"""Tests the table, the alarms and the JSON output of ``multipaxos status``."""
 
 from pathlib import Path
 from typing import Any

@@ -1,13 +1,4 @@
-"""
-Tests that ``--with`` and ``--without`` work the same in every command that runs servers.
-
-They add and remove strategies: the mixins that make up the protocol. Lowercase names are built-in
-strategies, such as ``thrifty`` (send only to a quorum) and ``replay`` (catch up from recent links).
-``module:Class`` is a user's strategy. ``--plain`` leaves out the optimizations.
-
-``simulate`` runs a cluster under random faults (a campaign is many runs), ``explore`` is the model
-checker, ``conform`` checks a trace, and ``lab`` shows a run as a web page.
-"""
+"""Tests that ``--with`` and ``--without`` work the same in every command that runs servers."""
 
 import shlex
 import sys

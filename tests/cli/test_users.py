@@ -1,10 +1,4 @@
-"""
-Tests the users file, and the command ``multipaxos users`` that edits it.
-
-The file lists each user's password hashes, certificate names, and readable and writable key
-prefixes. Each edit writes a version stamp, the "edition" comment, by which servers tell which copy
-of the file is newer.
-"""
+"""Tests the users file, and the command ``multipaxos users`` that edits it."""
 
 import gzip
 from concurrent.futures import ThreadPoolExecutor

@@ -1,11 +1,7 @@
 """
 A fake cluster for the client library's tests: it speaks RESP, and has scripted faults.
 
-There is no consensus: all servers share one chain, and apply each request at once. A request
-carries a client id and a sequence number for deduplication, and ``since``, the earliest link that
-can contain it. The charter is the membership and the replicated settings (rules). A member's
-``birth`` is its incarnation id, which is empty until it votes. A state machine's ``forms`` declare
-its commands.
+There is no consensus: all servers share one chain, and apply each request at once.
 """
 
 import heapq

@@ -1,9 +1,4 @@
-"""
-Tests ``AsyncValue``, the asyncio client: concurrent tasks, watches, cancellation and closing.
-
-It connects over socket pairs to fake servers, which replicate a register (a single value) or a
-dictionary (the key-value store). ``Value`` is the blocking client.
-"""
+"""Tests ``AsyncValue``, the asyncio client: concurrent tasks, watches, cancellation and closing."""
 
 import asyncio
 import inspect

@@ -1,9 +1,4 @@
-"""
-Tests the commands that the client's methods send, and the checks on arguments and replies.
-
-A request's outcome is ``Chosen`` (committed), ``Refused`` (certainly not applied) or ``Unknown``.
-Calls without a key address a register, which holds a single value.
-"""
+"""Tests the commands that the client's methods send, and the checks on arguments and replies."""
 
 from collections.abc import Callable
 

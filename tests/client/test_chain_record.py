@@ -1,10 +1,7 @@
 """
 Tests the chain record: a file in which clients remember that a cluster's chain was replaced.
 
-A restore from backup, or a forced recovery after quorum loss, starts a successor chain. A client
-that has seen it must refuse servers of the old chain, even after a restart. ``adopt_chain`` returns
-whether the client accepts a server that has reached *link* on a chain. An operator can also put a
-record beside the configuration, as ``cluster.chain``, or with addresses as ``cluster.chains``.
+A client that has seen a successor must refuse servers of the old chain, even after a restart.
 """
 
 from hashlib import sha256

@@ -1,12 +1,4 @@
-"""
-Tests ``Client``, which sends one request at a time, against a server with scripted replies.
-
-The handshake is ``MULTIPAXOS HELLO``, which returns the next link's number, and ``MULTIPAXOS
-CODES``, which enables error codes. A request carries a client id and a sequence number for
-deduplication, and ``since``, the earliest link that can contain it. The reply has the link and the
-result as JSON. ``go_on_alone`` forces a new cluster from one surviving server, and ``hand_over``
-transfers the mastership.
-"""
+"""Tests ``Client``, which sends one request at a time, against a server with scripted replies."""
 
 import socket
 import threading

@@ -1,9 +1,4 @@
-"""
-Tests coalescing: the client batches concurrent calls, and each call gets its own outcome.
-
-``value`` is the client (``Value`` or its asyncio counterpart), connected to fake servers with a
-key-value store. An outcome is ``Chosen`` (committed), ``Refused`` (not applied) or ``Unknown``.
-"""
+"""Tests coalescing: the client batches concurrent calls, and each call gets its own outcome."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence

@@ -1,8 +1,7 @@
 """
 Tests that the client's connection pool, under load, fails no call that the cluster could serve.
 
-``AsyncValue`` is the asyncio client. A call with its own timeout is not batched with other calls,
-so it needs a connection to itself. The servers are fakes, and time is virtual.
+A call with its own timeout is not batched with other calls, so it needs a connection to itself.
 """
 
 import asyncio

@@ -1,11 +1,4 @@
-"""
-Tests the client's convenience features: numbers, prefixes, config files, versions, timeouts.
-
-``Value`` is the blocking client and ``AsyncValue`` the asyncio client. ``ReplicatedDict`` presents
-the keys under a prefix as a dict of JSON values. ``transaction`` runs its commands only if the
-given keys have the given values or versions, and otherwise returns None. The servers are fakes
-around ``Dictionary``, the real key-value state machine.
-"""
+"""Tests the client's convenience features: numbers, prefixes, config files, versions, timeouts."""
 
 import asyncio
 import inspect

@@ -1,10 +1,4 @@
-"""
-Tests that a client in a forked process shares no connection, id or lock with its parent.
-
-``Value`` is the thread-safe client with a connection pool. ``Client`` is the simple client, which
-sends one request at a time. The fake servers replicate a single value without a key, which ``set``
-and ``propose`` both write.
-"""
+"""Tests that a client in a forked process shares no connection, id or lock with its parent."""
 
 import socket
 import threading

@@ -1,11 +1,4 @@
-"""
-Tests how a client discovers the cluster's members, and how it changes them safely.
-
-``Value`` is the blocking client. The charter is the membership and the replicated settings (rules);
-``since`` is the link of its last change. A member's ``birth`` is its incarnation id, which is empty
-until it votes. A restore from backup, or a forced recovery after quorum loss, starts a new chain
-that ``succeeds`` the old one. ``Chosen`` is the outcome of a committed write.
-"""
+"""Tests how a client discovers the cluster's members, and how it changes them safely."""
 
 from collections.abc import Iterator
 from functools import partial

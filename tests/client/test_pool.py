@@ -1,9 +1,4 @@
-"""
-Tests the session pool, which bounds the connections of a client (``value``, an ``AsyncValue``).
-
-Each session has one I/O backend, which holds one connection. ``run_with_cluster`` calls a coroutine
-with a fake cluster and a connected client.
-"""
+"""Tests the session pool, which bounds the connections of a client."""
 
 import asyncio
 import gc

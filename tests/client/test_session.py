@@ -1,14 +1,8 @@
 """
 Tests ``ClientSession``, the core of the client: retries, failover, request ids and outcomes.
 
-The servers are fakes, and the virtual clock starts at 100. An outcome is ``Chosen`` (committed),
-``Refused`` (certainly not applied) or ``Unknown``. GET and SET without a key access one register.
-
-A proposal is recorded as ``[client id, sequence number, link, *command]``. The link is the earliest
-that can contain the request; the client learns it from ``HELLO`` and from replies. Servers
-deduplicate by client id and sequence number, but keep only ``sessions_max`` sessions. If the link
-is so old that the session may have been evicted, they reply ``NOT_PROPOSED``. ``CODES`` enables
-error codes, and ``PACKED`` enables base64 values.
+The virtual clock starts at 100. The fake servers record a proposal as ``[client id, sequence
+number, link, *command]``, where the link is the earliest that can contain the request.
 """
 
 import json

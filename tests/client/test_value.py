@@ -1,9 +1,4 @@
-"""
-Tests ``Value``, the blocking client: its methods, threads, watches and closing.
-
-It connects over socket pairs to fake servers, which replicate a register (a single value) or a
-dictionary (the key-value store). An I/O backend holds one connection.
-"""
+"""Tests ``Value``, the blocking client: its methods, threads, watches and closing."""
 
 import gc
 import socket

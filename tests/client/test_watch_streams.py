@@ -1,11 +1,4 @@
-"""
-Tests that many watches share a few connections, and each still gets exactly its own changes.
-
-A stream is a connection that delivers key changes. The first few watches of a client (``value``)
-get dedicated streams, and later watches are multiplexed. A gap is a range of links whose changes
-the servers no longer have. ``run_with_cluster`` calls a coroutine with a client and a fake cluster,
-here of key-value state machines (``Dictionary``).
-"""
+"""Tests that many watches share a few connections, and each still gets exactly its own changes."""
 
 import asyncio
 import gc

@@ -1,10 +1,7 @@
 """
 Tests ``FailoverWatcher``, which delivers each change once and in order, across server failures.
 
-A change's position is its link and its index within that link. If no server has the next changes
-any more, the watch reports one change marked ``missed``. The servers are fakes, by default with a
-register (a single value), and the virtual clock starts at 100. Restoring a backup replaces the
-chain by a successor chain.
+The virtual clock starts at 100.
 """
 
 from collections.abc import Sequence

@@ -1,10 +1,4 @@
-"""
-How a replica finds its own entry in the peer list, and when its server may start.
-
-Each replica of an application calls ``join`` with the same peer list. The listed replicas (voters)
-run a server; the others are only clients. The argument *me* names the replica's own entry
-explicitly. A ``Supervisor`` keeps a voter's server running.
-"""
+"""How a replica finds its own entry in the peer list, and when its server may start."""
 
 import socket
 from pathlib import Path

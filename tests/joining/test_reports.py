@@ -1,11 +1,4 @@
-"""
-The warnings and advice that a replica's background server sends to the application's log.
-
-Each replica of an application calls ``join`` with the same peer list. The listed replicas (voters)
-run a server; the others are only clients. An Entry is an item of that list, and the charter is the
-cluster's actual membership. A retired server has exited because it no longer belongs to the
-cluster.
-"""
+"""The warnings and advice that a replica's background server sends to the application's log."""
 
 import json
 import os

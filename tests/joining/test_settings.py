@@ -1,10 +1,4 @@
-"""
-The arguments of ``join``, and the server ids, keys and configuration derived from them.
-
-Each replica of an application calls ``join`` with the same peer list. The listed replicas (voters)
-run a server; the others are only clients. *me* names the replica's own entry in the list.
-``founding_grace_seconds`` is a wait before the cluster is bootstrapped.
-"""
+"""The arguments of ``join``, and the server ids, keys and configuration derived from them."""
 
 import ssl
 import sys

@@ -1,9 +1,4 @@
-"""
-Tests of the ``multipaxos`` section in Patroni's YAML file, and of our hooks into Patroni.
-
-Patroni manages PostgreSQL failover, and can use our cluster as its distributed configuration store
-(DCS). ``all_blocks`` returns the code blocks of our manual.
-"""
+"""Tests of the ``multipaxos`` section in Patroni's YAML file, and of our hooks into Patroni."""
 
 import subprocess
 import sys

@@ -1,11 +1,4 @@
-"""
-Tests of the warning in Patroni's log when our cluster cannot tolerate another failure.
-
-Patroni manages PostgreSQL failover, and uses the cluster as its configuration store. Each letter in
-a string such as "ABC" is the name (uid) of a server. A member list's ``rules`` are the cluster's
-replicated settings, ``since`` is the link of its last change, and ``succeeds`` names the previous
-chain, if any.
-"""
+"""Tests of the warning in Patroni's log when our cluster cannot tolerate another failure."""
 
 from dataclasses import replace
 

@@ -1,10 +1,4 @@
-"""
-Tests that ``Multipaxos`` meets the contract of Patroni's ``AbstractDCS``.
-
-Patroni manages PostgreSQL failover, and keeps its leader key and its state in a distributed
-configuration store (DCS). ``SocketCluster`` is a fake cluster whose replies a test can script,
-``Dictionary`` is the key-value state machine, and ``Value`` is our blocking client.
-"""
+"""Tests that ``Multipaxos`` meets the contract of Patroni's ``AbstractDCS``."""
 
 import json
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""The fixture for testing recipes: client-side locks, elections, queues and the like."""
+"""The fixture for testing recipes."""
 
 from collections.abc import Iterator
 

@@ -1,7 +1,8 @@
 """
-A simulated cluster for testing recipes: client-side locks, elections, queues and the like.
+A simulated cluster for testing recipes.
 
 A *program* is a simulated client process, which a recipe accepts in place of a connected client.
+The attribute ``value`` of a recipe is the program that it belongs to.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -32,7 +33,7 @@ class RecipeSimulation:
     def __init__(self) -> None:
         """Start the servers, and wait for their master."""
         self.cluster = SimulatedCluster(
-            strategies=strategy_names(master=True),  # The default protocol mixins.
+            strategies=strategy_names(master=True),
             founded=True,  # The cluster is already bootstrapped.
             weather=NONE,  # The network has no faults.
             traced=False,

@@ -1,10 +1,4 @@
-"""
-Tests that the client batches the lock requests of many tasks, without delaying renewals.
-
-``run_with_cluster`` calls a coroutine function with a fake cluster and an asyncio client. A fake
-server's ``received_proposals()`` are the write requests that it has received, and the scripted
-reply ``HANG`` leaves a request unanswered.
-"""
+"""Tests that the client batches the lock requests of many tasks, without delaying renewals."""
 
 import asyncio
 from typing import Any

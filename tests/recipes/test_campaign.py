@@ -1,9 +1,4 @@
-"""
-Tests of ``multipaxos simulate --recipes``, which checks recipes under random faults.
-
-Recipes are client-side locks, elections, queues and the like. ``run_seed`` takes a seed and the
-name of a bug to inject, or None. ``RECIPE_BUGS`` describes each of these bugs.
-"""
+"""Tests of ``multipaxos simulate --recipes``, which checks recipes under random faults."""
 
 import pytest
 from click.testing import CliRunner

@@ -1,10 +1,4 @@
-"""
-Tests of ``Configuration``, a local cache of the keys under a prefix that follows changes.
-
-``store`` is a blocking client (class ``Value``) of a fake server. ``ReplicatedDict`` is a mapping
-that stores its values there as JSON. ``simulation`` is a cluster in virtual time, and a *program*
-is a simulated client process.
-"""
+"""Tests of ``Configuration``, a local cache of the keys under a prefix that follows changes."""
 
 from dataclasses import dataclass
 from queue import SimpleQueue

@@ -1,9 +1,4 @@
-"""
-Tests that a worker's lease on a queue item is renewed only while the item is referenced.
-
-A session renews the leases of several keys together. ``simulation`` is a cluster in virtual time,
-and a *program* is a simulated client process.
-"""
+"""Tests that a worker's lease on a queue item is renewed only while the item is referenced."""
 
 import pickle
 from copy import copy, deepcopy

@@ -1,14 +1,4 @@
-"""
-Tests of ``Election.start`` and ``stop``, which run a job whenever this process is the leader.
-
-An election is a client-side recipe, as in ZooKeeper. A ``Session`` is a lease that recipes share.
-
-``simulation`` is a cluster in virtual time. Its ``call`` executes a Redis command, and its
-``outage`` pauses a majority of the servers. A *program* is a simulated client process.
-
-``store`` is a blocking client (class ``Value``) of a fake server, and ``run_in_child`` calls a
-function in a forked process. Waiting candidates queue under the key ``job#line``.
-"""
+"""Tests of ``Election.start`` and ``stop``, which run a job whenever this process is the leader."""
 # ruff: noqa: SLF001 - the simulator has neither threads nor asyncio, so it gets the shared coroutine
 
 import asyncio

@@ -1,13 +1,4 @@
-"""
-Tests of the recipes under contention and in a full store, and that they leave no keys behind.
-
-Recipes are client-side locks, elections, queues and the like. The *quota* limits the store's size.
-Leases may also use a *reserve* beyond it. ``MULTIPAXOS RULES SET`` changes a replicated setting.
-
-``simulation`` is a cluster in virtual time. Its ``call`` executes a Redis command, and its
-``outage`` pauses a majority of the servers. A *program* is a simulated client process. The
-attribute ``value`` of a lock or similar object is the program that it belongs to.
-"""
+"""Tests of the recipes under contention and in a full store, and that they leave no keys behind."""
 
 from collections.abc import Callable
 from functools import partial

@@ -1,13 +1,7 @@
 """
 Tests of the client library's distributed locks, which have leases and fencing tokens.
 
-On release, the holder hands the lock directly to the next waiter. ``on_doubt`` reports whether
-renewals are going unanswered. A *legacy* holder uses an older library, whose lock record has a
-renewal counter instead of a TTL.
-
-``simulation`` is a cluster in virtual time. Its ``call`` executes a Redis command, and its
-``outage`` pauses a majority of the servers. A *program* is a simulated client process. The
-attribute ``value`` of a lock or similar object is the program that it belongs to.
+A *legacy* holder uses an older library, whose lock record has a renewal counter instead of a TTL.
 """
 
 from functools import partial

@@ -1,13 +1,4 @@
-"""
-Tests of the recipes: client-side sessions, elections, semaphores, queues and the like.
-
-A *session* holds ephemeral keys and renews their leases. Beyond ``UNATTACHED_MAX`` keys, it
-attaches them to one lease key. A *party* is a group membership list, as in kazoo.
-
-``simulation`` is a cluster in virtual time. Its ``call`` executes a Redis command, and its
-``outage`` pauses a majority of the servers. A *program* is a simulated client process. The
-attribute ``value`` of a lock or similar object is the program that it belongs to.
-"""
+"""Tests of the recipes: sessions, elections, semaphores, queues and the like."""
 
 from collections.abc import Callable
 from functools import partial

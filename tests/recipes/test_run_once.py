@@ -1,13 +1,7 @@
 """
 Tests of ``Lock.run_once``, which runs a job on one host, and at most once per period.
 
-A job must never be skipped silently. The key ``job#period/<start time>`` records a period's state:
-"taken" when a host has reserved it, and "begun" just before the job starts.
-
-``simulation`` is a cluster in virtual time. Its ``call`` executes a Redis command, and its
-``outage`` pauses a majority of the servers. A *program* is a simulated client process. The
-attribute ``value`` of a lock or similar object is the program that it belongs to. ``start_holder``
-starts a program that holds the lock "job" for a number of seconds.
+A job must never be skipped silently.
 """
 
 import logging

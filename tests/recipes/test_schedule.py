@@ -1,14 +1,4 @@
-"""
-Tests of ``AsyncSchedule``, a distributed cron, under crashes, partitions and wrong clocks.
-
-Several processes start the same schedule, and one of them runs the job at each due time. The key
-``job#last`` records the latest run.
-
-``simulation`` is a cluster in virtual time. Its ``call`` executes a Redis command, and its
-``outage`` pauses a majority of the servers. A *program* is a simulated client process.
-``MULTIPAXOS RULES SET`` changes a replicated setting. It takes the version of the cluster's
-configuration, ``charter.since``.
-"""
+"""Tests of ``AsyncSchedule``, a distributed cron, under crashes, partitions and wrong clocks."""
 
 import json
 import re

@@ -1,9 +1,4 @@
-"""
-Tests of the blocking recipes: their arguments, their examples, threads, and forks.
-
-Recipes are client-side locks, elections, queues and the like. ``store`` is a blocking client (class
-``Value``) of a fake server, and ``run_in_child`` calls a function in a forked process.
-"""
+"""Tests of the blocking recipes: their arguments, their examples, threads, and forks."""
 
 import asyncio
 import doctest
