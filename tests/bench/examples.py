@@ -1,8 +1,4 @@
-"""
-Sample results for the tests of ``multipaxos bench``, the load generator.
-
-A slice is a tenth of a second of a run. The gap is the longest time without a reply.
-"""
+"""Sample results for the tests of ``multipaxos bench``."""
 
 from collections.abc import Mapping
 

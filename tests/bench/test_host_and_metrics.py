@@ -1,8 +1,4 @@
-"""
-Tests how ``multipaxos bench`` reads /proc and the servers' Prometheus metrics.
-
-``Counts`` holds the numbers of answered requests, disk saves, peer messages and links.
-"""
+"""Tests how ``multipaxos bench`` reads /proc and the servers' Prometheus metrics."""
 
 import os
 from pathlib import Path

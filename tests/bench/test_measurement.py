@@ -1,10 +1,4 @@
-"""
-Tests how ``multipaxos bench`` combines its clients' results with the servers' metrics.
-
-A slice is a tenth of a second of a run. In a measurement, ``seen`` and ``counted`` are the numbers
-of replies according to clients and to servers, ``uses`` is each server's resource usage, and
-``faults`` lists failed consistency checks.
-"""
+"""Tests how ``multipaxos bench`` combines its clients' results with the servers' metrics."""
 
 from dataclasses import replace
 

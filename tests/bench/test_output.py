@@ -1,8 +1,4 @@
-"""
-Tests the tables, result files and plots of ``multipaxos bench``, the load generator.
-
-``measurement`` builds a sample result of two slices (tenths of a second).
-"""
+"""Tests the tables, result files and plots of ``multipaxos bench``."""
 
 import csv
 import sys

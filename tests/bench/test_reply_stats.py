@@ -1,8 +1,4 @@
-"""
-Tests the reply statistics of one load-generating process of ``multipaxos bench``.
-
-A slice is a tenth of a second of a run. The gap is the longest time without a reply.
-"""
+"""Tests the reply statistics of one load-generating process of ``multipaxos bench``."""
 
 import pytest
 

@@ -1,8 +1,4 @@
-"""
-Runs the model checker once for each injectable bug, and caches the result for all tests.
-
-A bug is either in single-decree Paxos (the roles model) or in a whole server (the chain model).
-"""
+"""Runs the model checker once for each injectable bug, and caches the result for all tests."""
 
 from functools import cache
 from typing import Any

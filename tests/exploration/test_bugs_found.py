@@ -1,11 +1,4 @@
-"""
-The model checker finds each injectable bug, and finds no violation without the bug.
-
-A bug is either in single-decree Paxos (the roles model) or in a whole server (the chain model). A
-Disaster describes a bug's shortest counterexample: the invariant that it *breaks*, its *steps*, and
-the number of *states* searched. Strategies are the mixins that make up a server; NOT_EXPLORED lists
-those that the model checker omits by default.
-"""
+"""The model checker finds each injectable bug, and finds no violation without the bug."""
 
 from functools import cache
 

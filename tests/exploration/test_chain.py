@@ -1,18 +1,4 @@
-"""
-Model checking of whole servers: all invariants hold, and the state-space reductions are sound.
-
-The bounds limit a run: *firings* counts timeouts, and *elected* starts it with a master. *swaps*
-counts conditional writes, and *losses* disk losses. A result's *missing* lists the expected
-situations that no run reached.
-
-Strategies are the mixins that make up a server; NOT_EXPLORED lists those that the model checker
-omits by default. The strategy "brevity" is a distinguished learner, "fixed-order" lets servers lead
-in turn, "thrifty" contacts only a quorum, and "comparison" compares state digests.
-
-A Sync reports a server's position, and the founding is the link that bootstraps a chain. The timer
-FOREIGN_LEASE is a follower's wait for the master's lease; the invariant OneReader allows only one
-lease holder at a time.
-"""
+"""Model checking of whole servers: all invariants hold, and the reductions are sound."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

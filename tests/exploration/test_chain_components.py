@@ -3,9 +3,6 @@ Parts of the model checker for whole servers: lease timers, client history and t
 
 The model has no clock. It only tracks which lease timers must expire before which others. Servers,
 client calls, timer states and timer updates are all identified by numbers.
-
-Invariants have a number and a name: "I10 OneReader" allows only one lease holder at a time.
-``case_for_bug`` returns the model with the named bug injected.
 """
 
 import pytest

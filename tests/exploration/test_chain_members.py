@@ -1,14 +1,4 @@
-"""
-Model checking of membership changes: every order of events within small bounds.
-
-The bounds limit a run: *firings* counts timeouts, and *elected* starts it with a master. *joins*
-and *leaves* count added and removed members, and *losses* disk losses. A result's *missing* lists
-the expected situations that no run reached.
-
-Strategies are the mixins that make up a server; NOT_EXPLORED lists those that the model checker
-omits by default. "brevity" is the distinguished learner. The invariant OneReader allows only one
-lease holder at a time.
-"""
+"""Model checking of membership changes: every order of events within small bounds."""
 
 from typing import Any
 

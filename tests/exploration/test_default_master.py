@@ -1,14 +1,4 @@
-"""
-Model checking of a master with the strategies (server mixins) that are on by default.
-
-Express is the fast path for a stable master, Heartbeats renews leases without a link, and "brevity"
-is the distinguished learner.
-
-The bounds limit a run: *firings* counts timeouts, and *elected* starts it with a master. *swaps*
-counts conditional writes, and *slow* the servers that apply links in the background. A result's
-*missing* lists the expected situations that no run reached. *state* selects the state machine: a
-single "register", or a key-value "dictionary".
-"""
+"""Model checking of a master with the strategies that are on by default."""
 
 from collections.abc import Mapping
 from typing import Any

@@ -1,8 +1,7 @@
 """
 The model checker's breadth-first search, on models small enough to count by hand.
 
-A model's *sometimes* properties should each hold in some state; a result's *missing* lists those
-that never did. The names of the invariants are arbitrary here.
+The names of the invariants are arbitrary here.
 """
 
 import multiprocessing

@@ -1,9 +1,4 @@
-"""
-Model checking of a hand-over: the transfer of mastership at an operator's request.
-
-The bounds limit a run: *firings* counts timeouts, *master* enables elections, and *elected* starts
-the run with a master. A result's *missing* lists the expected situations that no run reached.
-"""
+"""Model checking of a hand-over: the transfer of mastership at an operator's request."""
 
 from multipaxos.instruments.exploration.chain.case import chain_case
 from multipaxos.instruments.exploration.engine import explore

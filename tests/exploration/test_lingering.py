@@ -1,9 +1,4 @@
-"""
-Model checking of a master that delays a write, in order to batch it with the next write.
-
-PatientBids is a test state machine, an auction, whose commands all allow this delay. Strategies are
-the mixins that make up a server; NOT_EXPLORED lists those that the model checker omits by default.
-"""
+"""Model checking of a master that delays a write, in order to batch it with the next write."""
 
 from multipaxos.composition import NOT_EXPLORED, compose, strategy_names
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds

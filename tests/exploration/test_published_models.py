@@ -1,8 +1,4 @@
-"""
-Our model checker finds as many states as TLC and Stateright do in their Paxos models.
-
-A result's *missing* lists the expected situations that no run reached.
-"""
+"""Our model checker finds as many states as TLC and Stateright do in their Paxos models."""
 
 import pytest
 from tests.exploration.lamport import LamportPaxos, LamportVoting

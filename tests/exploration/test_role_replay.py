@@ -1,9 +1,4 @@
-"""
-The model checker's counterexamples for single-decree Paxos are converted into valid traces.
-
-A trace is a log of events, and the roles are proposer, acceptor and learner. Each injectable bug
-lists the invariants that it *breaks*, and its *shortest* counterexamples.
-"""
+"""The model checker's counterexamples for single-decree Paxos are converted into valid traces."""
 
 from collections import Counter
 

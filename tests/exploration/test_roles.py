@@ -1,10 +1,4 @@
-"""
-Model checking of single-decree Paxos (proposer, acceptor, learner), with and without injected bugs.
-
-Two reductions shrink the search: *separate_learners* checks learners apart from the other roles,
-and *value_symmetry* treats values as interchangeable. A result's *missing* lists the expected
-situations that no run reached.
-"""
+"""Model checking of single-decree Paxos, with and without injected bugs."""
 
 from collections.abc import Sequence
 from dataclasses import replace

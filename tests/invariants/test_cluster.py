@@ -1,15 +1,4 @@
-"""
-The simulator's invariant checkers detect violations in hand-written saves, messages and replies.
-
-An error begins with the invariant's number: I1 agreement, I2 one value per proposal id, I3 promises
-are kept, I4 proposed values are safe, I5 no acceptance above the promise, I6 quorums intersect, I7
-only chosen values are learned (resolved), I8 save before sending, I9 exactly-once execution, I10
-one lease holder.
-
-A proposal id such as "2.A" is a number and its proposer. The Founding link bootstraps a chain, and
-*birth* is a server's incarnation id. An Update is a client's request, first sent during link
-*since*. A Session caches a client's last result. *bid* identifies a candidacy for master.
-"""
+"""The invariant checkers detect violations in hand-written saves, messages and replies."""
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace

@@ -1,14 +1,7 @@
 """
-``multipaxos conform`` checks servers' traces (event logs) against the protocol's invariants.
+``multipaxos conform`` checks servers' traces against the protocol's invariants.
 
-Most tests tamper with the traces of a correct simulated run. ``judge`` runs the check; its Verdict
-says what was checked (*seen*) and what was not (*not_judged*). Invariants have a number and a name,
-such as "I1 Agreement". OneReader allows one lease holder, NothingEndsEarly forbids early expiry,
-and StepsAllowed demands that a run refines spec/rules.py.
-
-In a trace, a line of the kind "trace" is the header of a process run, with metadata in "about". A
-proposal id such as "2.A" is a number and its proposer. "0." means no proposal. To resolve a link is
-to learn its value, "instance" is a link's number, and the link Nothing is a no-op.
+Most tests tamper with the traces of a correct simulated run.
 """
 
 import copy

@@ -1,8 +1,7 @@
 """
 Client histories are exported for the linearizability checkers of Jepsen and Porcupine.
 
-Independent parsers in this file read the exports back. An operation's name, such as "a/1", is its
-client and sequence number. UNTOLD stands for a result that was not recorded.
+Independent parsers in this file read the exports back.
 """
 
 import json

@@ -1,10 +1,4 @@
-"""
-The linearizability checker reads histories as JSON lines, and in the EDN of Jepsen and Knossos.
-
-An operation's name, such as "a/1", is its client and sequence number. UNTOLD stands for a result
-that was not recorded. The reader also picks the model to check against: a key-value "dictionary",
-or a "register", whose commands have no key.
-"""
+"""The linearizability checker reads histories as JSON lines, and in Jepsen's EDN."""
 
 import json
 import math

@@ -1,10 +1,4 @@
-"""
-Tests of the linearizability checker, on histories whose verdict is known.
-
-UNTOLD stands for a result that was not recorded. An operation's *link* is the log position that its
-reply named, which the search uses as a hint. *known_at* is the latest time at which it can have
-taken effect. "I11" is the invariant's number in error messages.
-"""
+"""Tests of the linearizability checker, on histories whose verdict is known."""
 
 import math
 from collections.abc import Sequence

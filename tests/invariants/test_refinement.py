@@ -1,11 +1,4 @@
-"""
-Simulated runs refine the specification (spec/rules.py), and a violation names the broken rule.
-
-``judge`` checks trace files (event logs), and STEPS_ALLOWED is the name of its refinement check.
-BUGS holds the injectable bugs. In a RunPlan, *focus* selects a fault profile, *variety* seeds the
-swarm configuration, *spares* are servers that join and leave, and *founded* skips the bootstrap.
-The charter is the cluster's configuration, and *birth* a server's incarnation id.
-"""
+"""Simulated runs refine the specification, and a violation names the broken rule."""
 
 import re
 from contextlib import suppress

@@ -1,8 +1,4 @@
-"""
-Tests the invariant check on a client session, which caches a result to answer retries.
-
-A session may replace an oversized result by the error RESULT_TOO_LARGE.
-"""
+"""Tests the invariant check on a client session, which caches a result to answer retries."""
 
 from multipaxos.instruments.invariants.results import may_be_cached_as
 from multipaxos.machines.requests import RESULT_CHARACTERS_MAX

@@ -1,4 +1,4 @@
-"""Produces per-server trace files (event logs), as real servers write them, from simulated runs."""
+"""Produces per-server trace files, as real servers write them, from simulated runs."""
 
 import json
 from collections.abc import Callable, Iterable

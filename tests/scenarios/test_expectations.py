@@ -1,11 +1,4 @@
-"""
-Tests ``expect``, the assertion command of scenario scripts.
-
-``Stage`` runs a script's commands on a simulated cluster. "2.A" is proposal number 2 of server A.
-The claim ``at`` gives a server's link in progress, ``trusting`` the server that considers its
-master lease valid, and ``broken`` a violated invariant: I1 is agreement, and I8 is that state is
-saved before it is sent. ``fire`` ends a timer, and "rough" is a level of random faults.
-"""
+"""Tests ``expect``, the assertion command of scenario scripts."""
 
 import pytest
 

@@ -1,10 +1,4 @@
-"""
-Tests the commands of scenario scripts that control message delivery, faults and quorums.
-
-``Stage`` runs a script's commands on a simulated cluster. Messages wait for ``deliver``, unless the
-script says ``automatic``. ``hold`` suspends automatic delivery, and ``flow`` resumes it. ``bug``
-injects a named protocol bug. "rough" and "cruel" are levels of random faults.
-"""
+"""Tests the commands of scenario scripts that control message delivery, faults and quorums."""
 
 import pytest
 

@@ -1,11 +1,4 @@
-"""
-Tests the script language of scenario files, and its error messages.
-
-A scenario file has commands that drive a simulated cluster, a line of four dashes, and the golden
-trace. ``with`` and ``without`` select strategies, the protocol's mixins, by names such as "sync"
-(catch-up). ``fire`` expires a timer, and ``show`` prints the servers' state. In a trace, "#1" is
-link 1, and "2.A" is proposal number 2 of server A.
-"""
+"""Tests the script language of scenario files, and its error messages."""
 
 from pathlib import Path
 

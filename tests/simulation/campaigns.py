@@ -1,4 +1,4 @@
-"""Lists the runs of a campaign (a series of randomized simulations), for tests."""
+"""Lists the runs of a campaign, for tests."""
 
 from collections.abc import Iterator
 

@@ -1,12 +1,4 @@
-"""
-Bugs that tests inject into the real code, to check that randomized simulations find them.
-
-The patched classes include mixins of the replica: ``Express`` is the fast path, ``Recovering``
-forces a new cluster (``go_on_alone``), and ``MeetingStrangers`` discovers unknown members before a
-bootstrap ("founding"). A ``Charter`` holds the members and replicated settings. An ``Edition`` is a
-version of the file of user accounts. A save count, which reveals disk rollbacks, consists of an
-incarnation id, a process run and a number of saves.
-"""
+"""Bugs that tests inject into the real code, to check that randomized simulations find them."""
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext
@@ -179,7 +171,6 @@ INJECTED_BUGS = {
     "long read at once": InjectedBug(
         injected=method_patcher(CostlyReads, "begin", read_without_barrier)
     ),
-    # A bid is a proposal to become master.
     "lease respected from the bid": InjectedBug(bug="lease-respected-early"),
     "acceptance without a value": InjectedBug(bug="late-vote-misread"),
     "snapshots mixed by the sender": InjectedBug(bug="mixed-snapshots"),

@@ -1,8 +1,4 @@
-"""
-Custom state machines, which tests load by name.
-
-``forms`` declares a machine's commands, and ``refusal`` returns the error for an invalid command.
-"""
+"""Custom state machines, which tests load by name."""
 
 from typing import Any, ClassVar
 

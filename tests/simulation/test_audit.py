@@ -1,9 +1,4 @@
-"""
-Tests the simulator's audit: extra checks that report a wrong state before it does harm.
-
-``founded`` skips a cluster's bootstrap, and ``founding`` is link 0. ``hurry`` fires a timer at
-once; the timer ``TELL`` announces a decision with a ``Sync`` message.
-"""
+"""Tests the simulator's audit: extra checks that report a wrong state before it does harm."""
 
 from dataclasses import replace
 

@@ -2,8 +2,7 @@
 Tests that randomized simulations find each deliberate bug, and report nothing without the bug.
 
 A bug must violate an invariant that it declares (``breaks``), or ``STEPS_ALLOWED``, the check
-against the formal specification. A plan's ``state`` names the state machine. Strings such as
-"own-value" are the names of bugs, which ``BUGS`` describes.
+against the formal specification.
 """
 
 from dataclasses import replace

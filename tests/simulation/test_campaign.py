@@ -1,13 +1,4 @@
-"""
-Tests campaigns (series of randomized simulations): their plans, statistics and coverage.
-
-A campaign derives each run from a base plan (``pattern``), and does not randomize the ``settled``
-fields. It cycles through fault levels ("none", "calm", "rough", "cruel") and combinations of
-protocol features (strategies). ``has_service`` allows runs with Redis clients.
-
-In a run's plan, ``focus`` is the fault profile, ``variety`` is the seed for unusual settings,
-``state`` names the state machine, and ``founded`` skips the bootstrap, which decides link 0.
-"""
+"""Tests campaigns: their plans, statistics and coverage."""
 
 import pickle
 from collections import Counter

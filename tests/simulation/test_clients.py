@@ -1,9 +1,4 @@
-"""
-Tests the simulator's clients: one request at a time, retries at other servers, and timeouts.
-
-A request's ``since`` is the earliest link that may contain it. Its outcome is ``Chosen``
-(committed, in a link of the type ``Updates``) or ``Unknown``. ``founded`` skips the bootstrap.
-"""
+"""Tests the simulator's clients: one request at a time, retries at other servers, and timeouts."""
 
 from multipaxos.chain.links import Chosen, Unknown, Updates
 from multipaxos.instruments.simulation.cluster import SimulatedCluster

@@ -1,10 +1,4 @@
-"""
-Tests the simulated cluster: bootstrap, crashes, partitions, pauses and disk faults.
-
-``founded`` skips the bootstrap, which decides link 0. ``instance`` is a server's link in progress.
-``put_back`` restores a disk's state, ``hurry`` fires a timer at once, and ``trusting`` lists the
-servers that consider their master lease valid. A stall freezes a server in the middle of an event.
-"""
+"""Tests the simulated cluster: bootstrap, crashes, partitions, pauses and disk faults."""
 
 import pytest
 

@@ -1,10 +1,4 @@
-"""
-Tests the generator of random commands for simulated clients.
-
-A state machine declares its commands in ``forms``, and ``refusal`` returns the error for an invalid
-command. The built-in machines are "register" (a single value) and "dictionary" (keys and values).
-``Bids`` is a custom machine for an auction, and ``Mute`` refuses every command.
-"""
+"""Tests the generator of random commands for simulated clients."""
 
 from collections import Counter
 from random import Random

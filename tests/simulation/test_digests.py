@@ -1,8 +1,4 @@
-"""
-Tests that a simulation's seed determines its trace (event log) exactly, on every host and Python.
-
-"none", "calm", "rough" and "cruel" are increasing levels of random faults.
-"""
+"""Tests that a simulation's seed determines its trace exactly, on every host and Python."""
 
 import os
 import re

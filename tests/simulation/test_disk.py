@@ -1,9 +1,4 @@
-"""
-Tests the simulated disk: what it keeps, and how it fails.
-
-In a state, ``birth`` is the server's incarnation id, and ``instance`` is the link in progress. A
-disk's ``life`` counts its wipes. An ``Outbox`` holds the effects of one event, including its save.
-"""
+"""Tests the simulated disk: what it keeps, and how it fails."""
 
 import pytest
 from typing_extensions import override

@@ -1,12 +1,7 @@
 """
 A request is applied at most once, however often and at whichever server its client retries.
 
-Servers detect retries with a bounded table of client sessions. The simulated clients increment
-counters, so a duplicate shows in the total.
-
-In a ``RunPlan``, ``chances`` sets the fault probabilities. The fault levels rise from "none"
-through "calm" and "rough" to "cruel". In the simulator, ``founded`` skips the bootstrap,
-``trusting()`` lists the lease holders, and ``hurry`` fires a timer early.
+The simulated clients increment counters, so a duplicate shows in the total.
 """
 
 import pytest

@@ -1,8 +1,4 @@
-"""
-Keys never expire early: simulated clients take locks with TTLs under faults and clock drift.
-
-In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration.
-"""
+"""Keys never expire early: simulated clients take locks with TTLs under faults and clock drift."""
 
 from collections import defaultdict
 from dataclasses import dataclass, replace

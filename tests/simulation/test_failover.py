@@ -1,8 +1,7 @@
 """
 Failover time: how long writes stall after the master crashes, in simulated time.
 
-Without "heartbeats", one of the replica's mixins (strategies), the master renews its lease by
-proposing a ``NewMaster`` link.
+Without "heartbeats", the master renews its lease with a bid.
 """
 
 from functools import partial

@@ -1,11 +1,4 @@
-"""
-Fault plans: the fault probabilities of a simulated run, generated from a seed and a level.
-
-A network's ``detour`` is the probability of an extra delay, and its ``law`` is the distribution of
-delays. A bridge is a partition in which one server still reaches both sides.
-
-The fault levels rise from "none" through "calm" and "rough" to "cruel".
-"""
+"""Fault plans: the fault probabilities of a simulated run, generated from a seed and a level."""
 
 import pytest
 

@@ -1,18 +1,4 @@
-"""
-Fault profiles: simulated runs that concentrate load and faults on one part of the protocol.
-
-A campaign is a batch of random runs; with ``has_service``, some have Redis clients. The audit
-checks each step against the specification.
-
-Invariants are numbered: I7 (only chosen values are learned), I9 (applied once), I10 (one lease
-holder) and I12 (progress). A network's ``hindrances`` are its faults per message type, and
-``detour`` is the probability of an extra delay.
-
-In a ``RunPlan``, ``focus`` is the fault profile. A campaign does not vary its ``settled`` options.
-The fault levels rise from "none" through "calm" and "rough" to "cruel". In the simulator,
-``founded`` skips the bootstrap and ``weather`` is the network model. A birth is a server's
-incarnation id and ``paxos.wish`` is the value that a server wants to propose.
-"""
+"""Fault profiles: simulated runs that concentrate load and faults on one part of the protocol."""
 
 from dataclasses import replace
 from random import Random
@@ -76,7 +62,7 @@ def brief_fault(kind: FaultKind) -> Fault:
     [
         ("snapshots mixed by the sender", "transfers", "I9", 50),
         ("snapshots mixed by the receiver", "transfers", "I9", 6),
-        # "parts" is the chunked transfer of snapshots. A bid is an attempt to become master.
+        # "parts" is the chunked transfer of snapshots.
         ("one server without parts", "transfers", "I12", 13),
         ("lease respected from the bid", "elections", "I10", 29),
         ("acceptance without a value", "rounds", "I10", 2),

@@ -1,10 +1,4 @@
-"""
-Crash safety of the real storage code, on a simulated file system that loses unsynced writes.
-
-The fault levels rise from "none" through "calm" and "rough" to "cruel". In a saved state, ``birth``
-is the server's incarnation id, and ``instance`` is the link in progress. An outbox holds the
-effects of one event, such as a save.
-"""
+"""Crash safety of the real storage code, on a simulated file system that loses unsynced writes."""
 
 from collections.abc import Callable
 from contextlib import suppress

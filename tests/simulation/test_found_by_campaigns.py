@@ -1,9 +1,4 @@
-"""
-Regression tests: simulated runs that failed in a campaign (a batch of random runs).
-
-In a ``RunPlan``, ``focus`` is the fault profile, ``state`` the state machine, and ``rate`` the
-requests per second; ``founded`` skips the bootstrap. The proxy forwards Redis clients to servers.
-"""
+"""Regression tests: simulated runs that failed in a campaign."""
 
 from click.testing import CliRunner
 

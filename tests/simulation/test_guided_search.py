@@ -1,12 +1,4 @@
-"""
-Coverage-guided search in a campaign (a batch of random simulated runs).
-
-Runs are planned in generations. Some copy their options from a run of an earlier generation that
-reached a rare protocol state.
-
-In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration. The fault levels rise from
-"none" through "calm" and "rough" to "cruel".
-"""
+"""Coverage-guided search in a campaign."""
 
 import json
 from itertools import chain

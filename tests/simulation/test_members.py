@@ -1,15 +1,4 @@
-"""
-Membership changes and disk rollbacks (restarts from an old disk image) in simulated clusters.
-
-``founders`` are the initial members, and ``spares`` are servers that can be added. A result's
-``old_copies`` counts the rollbacks, and ``harm`` is a violation that a rollback caused.
-
-In a ``RunPlan``, ``focus`` is the fault profile, ``variety`` seeds a randomized (swarm)
-configuration, and ``inherited`` means that an older release created the chain. The fault levels
-rise from "none" through "calm" and "rough" to "cruel". In the simulator, ``founded`` skips the
-bootstrap and ``weather`` is the network model. The charter is the replicated membership and
-settings, the founding is link 0, and a birth is a server's incarnation id.
-"""
+"""Membership changes and disk rollbacks (restarts from an old disk image) in simulated clusters."""
 
 from dataclasses import replace
 

@@ -1,13 +1,4 @@
-"""
-The simulator's nemesis injects each kind of fault, and repairs it afterwards.
-
-A fault's ``selector`` picks its target server. ``wires`` holds the blocked network paths. A bridge
-is a partition in which one server still reaches both sides.
-
-In a ``RunPlan``, ``chances`` sets the fault probabilities. In the simulator, ``founded`` skips the
-bootstrap and ``disk.life`` counts how often a disk's state was discarded. The charter is the
-replicated membership and settings.
-"""
+"""The simulator's nemesis injects each kind of fault, and repairs it afterwards."""
 
 from collections import Counter
 from collections.abc import Callable, Mapping

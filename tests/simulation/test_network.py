@@ -1,11 +1,4 @@
-"""
-The simulated network: seeded loss, duplication, reordering, partitions and manual delivery.
-
-``CALM`` is a fault-free network, and ``CRUEL`` is a very faulty network. ``postal`` is the observer
-of drops and duplicates, and ``wires`` holds the blocked paths.
-
-In the simulator, ``weather`` is the network model.
-"""
+"""The simulated network: seeded loss, duplication, reordering, partitions and manual delivery."""
 
 import pytest
 

@@ -1,16 +1,8 @@
 """
 Simulated runs with an operator, who adds, moves, wipes, recovers and restores servers.
 
-A recovery forces a new cluster after quorum loss, whereas a restore starts from a backup. A drill
-restores a backup as a separate copy of the cluster. A campaign is a batch of random runs.
-Invariants are numbered: I1 (agreement), I8 (saved before sent), I12 (progress) and I23 (all members
-get the newest users file). The injected bugs are defined in injected_bugs.py; in their names,
-"founding" is bootstrap and "alarm" is the disk rollback detector.
-
-In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration. A campaign does not vary its
-``settled`` options. The fault levels rise from "none" through "calm" and "rough" to "cruel". In the
-simulator, ``founded`` skips the bootstrap, ``put_back`` rolls a disk back, and ``disk.life`` counts
-how often a disk's state was discarded. A birth is a server's incarnation id.
+The injected bugs are defined in injected_bugs.py; in their names, "alarm" is the disk rollback
+detector.
 """
 
 from dataclasses import dataclass, replace

@@ -1,9 +1,4 @@
-"""
-``RunPlan``, the input of a simulated run: its validation, schedules and command line.
-
-``kept_faults`` and ``kept_requests`` select by number from what the seed generates. ``faults`` is
-the intensity of faults, and ``switched_off`` disables kinds of them, like "detour" (extra delay).
-"""
+"""``RunPlan``, the input of a simulated run: its validation, schedules and command line."""
 
 import pickle
 from dataclasses import replace

@@ -1,12 +1,4 @@
-"""
-Random simulated runs check safety after every event, and progress once the faults stop.
-
-A strategy is a mixin that adds one protocol feature to the replica.
-
-In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration, ``chances`` sets the fault
-probabilities, ``rate`` is in requests per second, and ``founded`` skips the bootstrap. The fault
-levels rise from "none" through "calm" and "rough" to "cruel".
-"""
+"""Random simulated runs check safety after every event, and progress once the faults stop."""
 
 from collections import Counter
 

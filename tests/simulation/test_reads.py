@@ -1,10 +1,8 @@
 """
-A campaign (a batch of random simulated runs) finds injected bugs that cause stale reads.
+A campaign finds injected bugs that cause stale reads.
 
 Each bug in injected_bugs.py that is used here violates a named rule of spec/rules.py, which says
 when a master may answer a read locally ("alone").
-
-In a ``RunPlan``, ``focus`` is the fault profile.
 """
 
 import pytest

@@ -1,9 +1,4 @@
-"""
-Replay attacks in the simulator: recorded messages that are sent again break no invariant.
-
-In a ``RunPlan``, ``chances`` sets the fault probabilities. The fault levels rise from "none"
-through "calm" and "rough" to "cruel".
-"""
+"""Replay attacks in the simulator: recorded messages that are sent again break no invariant."""
 
 from dataclasses import replace
 

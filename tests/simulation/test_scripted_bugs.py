@@ -1,12 +1,7 @@
 """
 The invariant checkers catch injected bugs that need one exact, scripted order of events.
 
-test_bugs_found.py checks that random runs find the bugs too. A strategy is a mixin that adds one
-protocol feature to the replica. A violation begins with the invariant's number and name, such as
-"I10 OneReader": at most one server may consider its master lease valid.
-
-In a ``RunPlan``, ``chances`` sets the fault probabilities. In the simulator, ``founded`` skips the
-bootstrap, ``trusting()`` lists the lease holders, and ``hurry`` fires a timer early.
+test_bugs_found.py checks that random runs find the bugs too.
 """
 
 from collections.abc import Sequence

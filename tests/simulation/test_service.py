@@ -1,13 +1,7 @@
 """
-Simulated runs in which Redis clients use the real code of the service: servers and our Redis proxy.
+Simulated runs in which Redis clients use the real code of the service: servers and the proxy.
 
-Thresholds are size and time constants that a run lowers to reach rare code paths. A campaign is a
-batch of random runs. Invariants are numbered: I9 (applied once), I11 (linearizable), I15 (each
-element is popped once), I16 (subscribers miss nothing), I17 (no client waits forever) and I18 (a
-proxy hides failures). test_bugs_found.py covers the classic Paxos bugs.
-
-In a ``RunPlan``, ``focus`` is the fault profile and ``inherited`` means that an older release
-created the chain. The fault levels rise from "none" through "calm" and "rough" to "cruel".
+test_bugs_found.py covers the classic Paxos bugs.
 """
 
 import ast

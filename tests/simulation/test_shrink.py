@@ -1,9 +1,4 @@
-"""
-Shrinking reduces a failing simulated run to a smaller run that violates the same invariant.
-
-In a ``RunPlan``, ``focus`` is the fault profile. The fault levels rise from "none" through "calm"
-and "rough" to "cruel".
-"""
+"""Shrinking reduces a failing simulated run to a smaller run that violates the same invariant."""
 
 from collections.abc import Callable
 from random import Random

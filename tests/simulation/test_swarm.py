@@ -1,13 +1,4 @@
-"""
-Swarm testing: simulated runs with randomized limits, per-server features and triggered faults.
-
-A strategy is a mixin that adds one protocol feature to the replica. A triggered fault waits for a
-protocol event instead of a fixed time. A campaign is a batch of random runs.
-
-In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration and ``chances`` sets the
-fault probabilities. A campaign does not vary its ``settled`` options. The fault levels rise from
-"none" through "calm" and "rough" to "cruel". In the simulator, ``founded`` skips the bootstrap.
-"""
+"""Swarm testing: simulated runs with random limits, per-server features and triggered faults."""
 
 from dataclasses import fields, replace
 from hashlib import sha256

@@ -1,10 +1,4 @@
-"""
-Z3 proves the protocol in spec/ safe for every cluster size, and the proof is not vacuous.
-
-A step is a state transition, and a rule is a named precondition of steps. A claim is a predicate in
-spec/invariants.py; ``is_founded`` describes the initial state. ``say`` and ``suppose`` translate a
-claim into a formula.
-"""
+"""Z3 proves the protocol in spec/ safe for every cluster size, and the proof is not vacuous."""
 
 import inspect
 

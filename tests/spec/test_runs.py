@@ -1,12 +1,7 @@
 """
 Simulated runs take every step of the specification in spec/, and satisfy its predicates.
 
-The refinement checker maps the servers' actions to those steps. The "windows" profile keeps several
-links in flight, so that some get ``early`` (pipelined) votes.
-
-In a ``RunPlan``, ``focus`` is the fault profile. In the simulator, ``founded`` skips the bootstrap.
-``spares`` are extra servers that join and leave. ``rules.World`` is the specification's state, with
-a method for each step.
+The "windows" profile keeps several links in flight, so that some get ``early`` (pipelined) votes.
 """
 
 from collections import Counter

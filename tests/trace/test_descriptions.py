@@ -1,12 +1,4 @@
-"""
-Tests of the one-line descriptions of values, links and messages in printed protocol traces.
-
-``plain`` converts an object to its JSON form. ``text_of`` encodes bytes as the string that the
-chain stores. ``Founding`` is link 0, which bootstraps a chain with its initial members
-(``founders``). ``Nothing`` is a no-op link. A ``birth`` is an incarnation id, which changes when a
-server loses its disk. ``IAmAt`` reports a peer's position: ``asked_in`` is the requester's
-incarnation, and ``newborn`` means that the peer has no state.
-"""
+"""Tests of the one-line descriptions of values, links and messages in printed protocol traces."""
 
 import pytest
 

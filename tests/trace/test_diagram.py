@@ -1,10 +1,4 @@
-"""
-Tests of the sequence diagrams (text, Mermaid and SVG) that are drawn from protocol traces.
-
-A ``Stage`` is a simulated cluster that is driven by script commands. A scenario is a file of such
-commands: ``bug`` injects a known bug, and ``newcomers`` adds servers that are not members yet. A
-``founded`` cluster starts already bootstrapped. "I8" is the number of an invariant.
-"""
+"""Tests of the sequence diagrams (text, Mermaid and SVG) that are drawn from protocol traces."""
 
 import xml.etree.ElementTree as ET
 from pathlib import Path

@@ -1,9 +1,4 @@
-"""
-Tests of pairing each message's send event with its delivery or loss, for sequence diagrams.
-
-A match's ``sent`` and ``ended`` are indexes of events, its ``fate`` is the outcome, and ``again``
-marks a duplicate.
-"""
+"""Tests of pairing each message's send event with its delivery or loss, for sequence diagrams."""
 
 from typing import Any
 

@@ -1,9 +1,9 @@
 """
 A protocol trace from an earlier release can still be read, drawn, explained and checked.
 
-The trace is from commit d8cd3fa. A and B bootstrap ("found") a chain without C, C joins later, and
-B loses its disk; both then abstain from some links. Current servers neither bootstrap with a mere
-majority nor abstain in this way. ``judge`` checks a trace against the protocol's invariants.
+The trace is from commit d8cd3fa. A and B bootstrap a chain without C, C joins later, and B loses
+its disk; both then abstain from some links. Current servers neither bootstrap with a mere majority
+nor abstain in this way.
 """
 
 from pathlib import Path

@@ -1,12 +1,4 @@
-"""
-Every engine writes traces that match the schema, and every event kind in the schema occurs.
-
-A trace is the recorded sequence of a cluster's protocol events. The engines are the random
-simulator, scripted scenarios (run by ``Stage``) and the model checker (``explore``). "calm",
-"rough" and "cruel" are increasing levels of injected faults, and ``find_bug`` looks up a deliberate
-bug. A ``founded`` cluster starts already bootstrapped. A ``tolerant`` cluster keeps running after
-an invariant is violated.
-"""
+"""Every engine writes traces that match the schema, and every event kind in the schema occurs."""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -178,7 +170,7 @@ OTHER_STRATEGY_REASONS = {
     Reason.CONDITION,  # A pipelined Accept expects a predecessor that was not chosen.
     Reason.UNSURE,  # The disk may have been rolled back.
 }
-"""Refusals that need other strategies (protocol mixins) than these runs, or an earlier release."""
+"""Refusals that need other strategies than these runs, or an earlier release."""
 
 FORGED_MESSAGE_REASONS = {
     Reason.OTHER_CHAIN,

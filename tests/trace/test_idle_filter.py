@@ -1,9 +1,4 @@
-"""
-The console trace hides lease renewals and other idle traffic, so that real events stay visible.
-
-A ``Stage`` is a simulated cluster that is driven by script commands. ``master`` enables elections,
-``automatic`` delivers messages without further commands, and ``advance`` lets time pass.
-"""
+"""The console trace hides idle traffic, such as lease renewals, so that real events stand out."""
 
 import io
 

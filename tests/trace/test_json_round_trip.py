@@ -1,9 +1,4 @@
-"""
-Protocol objects survive the conversion to a trace file's JSON (``plain``) and back (``unplain``).
-
-A request's outcome is ``Chosen`` (committed), ``Refused`` or ``Unknown``. ``Founding`` is link 0,
-which bootstraps a chain with its initial members (``founders``).
-"""
+"""Protocol objects survive the conversion to a trace's JSON (``plain``) and back (``unplain``)."""
 
 import json
 from typing import Any

@@ -1,12 +1,4 @@
-"""
-Readers of a protocol trace derive each link's quorums from the membership changes before it.
-
-A ``Stage`` is a simulated cluster that is driven by script commands. ``newcomers`` adds servers
-that are not members yet, and ``fire`` fires a timer. ``MEMBERS ADD`` announces a member, and
-``NAME`` then admits its current incarnation as a voter. An ``instance`` is a link's number. A
-"rule" is a replicated setting, and the "rejoin" timer makes a new server ask to be admitted.
-``judge`` checks a trace against the protocol's invariants.
-"""
+"""Readers of a protocol trace derive each link's quorums from the membership changes before it."""
 
 from pathlib import Path
 

@@ -1,10 +1,4 @@
-"""
-Tests of validating traces against their schema, and of the errors for invalid traces.
-
-A trace is the recorded sequence of a cluster's protocol events. ``KINDS`` maps each event kind to
-its fields and their types. A trailing "?" marks an optional field, and the type "plain" allows any
-JSON value. An engine is the program that wrote the trace.
-"""
+"""Tests of validating traces against their schema, and of the errors for invalid traces."""
 
 from collections.abc import Iterator
 from dataclasses import replace

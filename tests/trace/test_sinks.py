@@ -1,11 +1,4 @@
-"""
-Tests of trace output: an observer turns a server's actions into events, and sinks write them.
-
-``FileSink`` writes JSON lines, and ``ConsoleSink`` prints for people. ``Silence`` is the no-op
-observer. An ``instance`` is a link's number. "2.A" is server A's proposal number 2. Strategies are
-the mixins of a server's replica class. ``FOUNDED`` is the event of bootstrapping a chain. A
-``birth`` is an incarnation id, which changes when a server loses its disk.
-"""
+"""Tests of trace output: an observer turns a server's actions into events, and sinks write them."""
 
 import io
 import json
