@@ -1,10 +1,4 @@
-"""
-Runs test programs that call ``multipaxos.join``, as processes on loopback.
-
-``join`` starts a background server (and possibly our Redis proxy) for the application, and connects
-to it. In the server's state directory, ``OWNER_FILE`` holds the server's entry in the peer list,
-and byte-range file locks (``ByteLocks``) show whether it is running.
-"""
+"""Runs test programs that call ``multipaxos.join``, as processes on loopback."""
 
 import os
 import signal

@@ -1,11 +1,4 @@
-"""
-Tests of ``multipaxos backup``, ``inspect`` and ``restore``, against real servers.
-
-The cluster is named "live", and runs "dictionary", the key-value state machine. In the output of
-``inspect``, "ending" counts the keys with a TTL.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""Tests of ``multipaxos backup``, ``inspect`` and ``restore``, against real servers."""
 
 import json
 import shutil

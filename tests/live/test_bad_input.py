@@ -1,11 +1,4 @@
-"""
-Real servers reject malformed datagrams and requests, survive disconnects, and keep serving.
-
-``propose`` and ``get`` write and read one replicated value through the named server. The cluster is
-named "live".
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""Real servers reject malformed datagrams and requests, survive disconnects, and keep serving."""
 
 import random
 import socket

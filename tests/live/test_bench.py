@@ -1,12 +1,4 @@
-"""
-Tests of ``multipaxos bench`` against real servers, and of its load generator against fakes.
-
-In a measurement, "seen" is the number of replies that clients received, "counted" the number that
-servers report, "uses" each server's resource usage, and "faults" the failed correctness checks. A
-request is "unknown" if it got no reply.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""Tests of ``multipaxos bench`` against real servers, and of its load generator against fakes."""
 
 import csv
 import json
@@ -314,7 +306,6 @@ def test_a_swallowed_interruption_is_raised_again(installer: str, signal_name: s
 
 
 def test_existing_servers_are_measured_and_left_unchanged(tmp_path: Path) -> None:
-    # "dictionary" is the key-value state machine.
     with running_quiet_cluster(tmp_path, "dictionary") as cluster:
         with cluster.client("A") as client:
             client.execute("SET", "mine", "1")

@@ -1,9 +1,8 @@
 """
 Clients that wait in BLPOP or SUBSCRIBE at a follower survive the master's crash.
 
-Without TLS, a server hands busy connections off to a fast path, its I/O worker. Both are tested.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+Without TLS, a server hands busy connections off to its I/O worker, so the tests run with and
+without TLS.
 """
 
 from contextlib import ExitStack

@@ -1,10 +1,4 @@
-"""
-Tests of ``BlockingReplicatedValue``, which runs a server in a thread of the application.
-
-``state`` selects the state machine, whose ``forms`` declare its commands. ``set_rule`` changes a
-replicated setting. A change marked ``missed`` means that the watcher may have missed earlier
-changes.
-"""
+"""Tests of ``BlockingReplicatedValue``, which runs a server in a thread of the application."""
 
 import doctest
 import os

@@ -1,10 +1,7 @@
 """
-A campaign (a batch of seeded simulator runs) prints the same results however it is parallelized.
+A campaign prints the same results however it is parallelized.
 
-These tests run ``multipaxos simulate`` in one process, in several, and on a Dask cluster. ``--bug``
-injects a deliberate protocol bug, which must violate an invariant.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+These tests run ``multipaxos simulate`` in one process, in several, and on a Dask cluster.
 """
 
 import os
@@ -205,7 +202,7 @@ def test_a_dask_cluster_gives_the_same_table(table: str, dask_address: str) -> N
 
 
 def test_a_dask_cluster_runs_a_custom_strategy(dask_address: str) -> None:
-    """A strategy is a protocol mixin. The Dask workers must import it by name."""
+    """The Dask workers must import the strategy by name."""
     arguments = (
         "simulate",
         "--runs",

@@ -1,11 +1,7 @@
 """
 Tests of Celery with real multipaxos servers as its Redis broker (see docs/proxy.md).
 
-Celery connects through our Redis proxy, which hides failovers, or through ``celery_multipaxos``.
-That adapter extends Celery's Sentinel transport, and keeps a fetched task in the list "taken" until
-it is recorded as unacknowledged.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+Celery connects through the proxy, or through the adapter ``celery_multipaxos``.
 """
 
 import subprocess

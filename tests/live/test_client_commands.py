@@ -1,12 +1,4 @@
-"""
-Tests of the CLI's client commands (get, set, watch, shell and others) on three real servers.
-
-The cluster is named "live". Its state machine is "register" (one value that needs no key) or
-"dictionary" (key-value). ``--via`` selects the servers to contact, and ``--stale`` reads a server's
-local state. A quiet cluster runs with ``--quiet``, which logs less.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""Tests of the CLI's client commands (get, set, watch, shell and others) on three real servers."""
 
 import json
 import os

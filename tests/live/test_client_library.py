@@ -1,11 +1,4 @@
-"""
-Tests of the Python client against real servers: failover, retries and watches.
-
-``Value`` and ``AsyncValue`` are the client classes, and ``Chosen`` is the outcome of a committed
-command. The state machine is "register" (one value that needs no key) or "dictionary" (key-value).
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""Tests of the Python client against real servers: failover, retries and watches."""
 
 import asyncio
 import threading

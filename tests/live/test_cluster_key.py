@@ -1,11 +1,4 @@
-"""
-Tests of adding and rotating the cluster key, the shared secret that protects peer traffic.
-
-``keygen --running`` creates the first key for a running cluster, and each ``--next`` advances the
-key file by one step. After each step, the operator copies the file to every host.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""Tests of adding and rotating the cluster key, the shared secret that protects peer traffic."""
 
 import shutil
 from pathlib import Path

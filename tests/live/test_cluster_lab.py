@@ -1,11 +1,4 @@
-"""
-Tests of ``multipaxos cluster --lab``: real servers, with a web page (the lab) to inject faults.
-
-The tests call the page's HTTP API. "live" polls for trace events, and "live/freeze" turns them into
-a replayable run. A "wires" event lists the blocked network paths.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""Tests of ``multipaxos cluster --lab``: real servers, with the lab to inject faults."""
 
 import json
 import os

@@ -1,11 +1,8 @@
 """
 Tests of the CLI (client, status, history, cluster, demo) against real servers.
 
-The cluster is named "live", and ``propose`` writes its one replicated value. The root scripts are
-server.py and client.py in the repository's root, which students may mistake for the teaching
-implementation in example/.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+The root scripts are server.py and client.py in the repository's root, which students may mistake
+for the teaching implementation in example/.
 """
 
 import json
@@ -197,7 +194,7 @@ def test_cluster_runs_servers_and_ends_them(tmp_path: Path) -> None:
         assert process.wait(WAIT_SECONDS_MAX) == 0
         assert not any(setup.status(uid) for uid in UIDS)
         lines = output.read_text().splitlines()
-        # The introduction lists the replica's mixins (strategies), and ends with their base class.
+        # The introduction lists the replica's strategies, and ends with their base class.
         last = next(n for n, line in enumerate(lines) if "BaseReplicatedValue" in line)
         introduction, server_lines = lines[: last + 1], lines[last + 1 :]
         assert introduction[0] == "cluster live: servers A, B, C"

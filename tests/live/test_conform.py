@@ -1,11 +1,4 @@
-"""
-Tests of ``multipaxos conform``, which checks real servers' traces against the invariants.
-
-Its report numbers the invariants (I9, I10, ...), and says "not judged" for those it could not
-check. OneReader means that at most one server at a time serves reads under a lease. ``--edn``
-exports a Jepsen history. Commands without a key, and ``propose`` (a write), use the cluster's one
-keyless value.
-"""
+"""Tests of ``multipaxos conform``, which checks real servers' traces against the invariants."""
 
 import socket
 import subprocess

@@ -1,11 +1,4 @@
-"""
-Real servers lose no acknowledged write when they are killed and restarted.
-
-``propose`` and ``get`` write and read one replicated value through the named server. ``Chosen`` is
-the outcome of a committed write. A server logs "no memory" if it starts without saved state.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""Real servers lose no acknowledged write when they are killed and restarted."""
 
 import threading
 from pathlib import Path

@@ -1,10 +1,4 @@
-"""
-With a custom state machine, each client method works or says that it needs the built-in one.
-
-``Seats`` is a custom state machine that books seats. Recipes are locks, queues and the like, and
-rules are replicated settings. ``ReplicatedValue`` and ``BlockingReplicatedValue`` are servers
-embedded in the application.
-"""
+"""With a custom state machine, each client method works or says that it needs the built-in one."""
 
 import inspect
 from collections.abc import Callable, Iterator

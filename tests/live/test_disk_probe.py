@@ -1,8 +1,8 @@
 """
 Tests of an idle server's disk work: periodic probe writes, and finishing a checkpoint.
 
-The servers are embedded in the test's process. A server's ``birth`` is its incarnation id, which
-would change if it concluded that its disk had been rolled back, and rejoined.
+The servers are embedded in the test's process. A server's birth would change if it concluded that
+its disk had been rolled back, and rejoined.
 """
 
 import errno
@@ -73,7 +73,6 @@ def test_an_idle_server_completes_its_unfinished_checkpoint(
     monkeypatch.setattr(LogStorage, "replay_bytes", 1000)  # Makes checkpoints frequent.
 
     async def main() -> None:
-        # "dictionary" is the key-value state machine.
         (store,) = make_servers(tmp_path, "A", master=False, state="dictionary")
         unfinished = tmp_path / "A.state.new"
         async with running_servers(store):

@@ -1,11 +1,4 @@
-"""
-Runs the manual's console sessions and Python programs on real servers, and compares the output.
-
-A code block's ``kind`` says how to run it: "console live" and "python live" need server processes,
-and "python embedded" starts its servers in-process.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""Runs the manual's console sessions and programs on real servers, and compares the output."""
 
 import re
 import shlex

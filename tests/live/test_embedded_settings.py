@@ -1,9 +1,4 @@
-"""
-Tests of an embedded server's configuration, timeouts and automatic restart.
-
-``BlockingReplicatedValue`` runs the server in a thread of the application. Recipes are the locks,
-elections, queues and cached configuration built on it.
-"""
+"""Tests of an embedded server's configuration, timeouts and automatic restart."""
 
 import socket
 import threading

@@ -1,10 +1,4 @@
-"""
-Tests of ``ReplicatedValue``, a server embedded in an asyncio or Twisted application.
-
-``state="dictionary"`` selects the key-value state machine, and ``set`` and ``get`` without a key
-use a single register. ``extra`` and ``without`` add and remove strategies (protocol mixins).
-``SUBMIT_BATCH_MAX`` is the most requests in one batch, and a link's "holds" is its content.
-"""
+"""Tests of ``ReplicatedValue``, a server embedded in an asyncio or Twisted application."""
 
 import asyncio
 import doctest

@@ -2,11 +2,8 @@
 Runs example/, the small teaching implementation of multi-Paxos, as real processes.
 
 The tests follow the console sessions of its guides (READMEs), and inject bad input and I/O
-failures. The store is a key-value store built on the example. "Defect N" is a known bug of the
-original code from "Understanding Paxos", as numbered in tests/defects.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server, and ``unforked``
-turns that off.
+failures. "Defect N" is a known bug of the original code from "Understanding Paxos", as numbered in
+tests/defects.
 """
 
 import json

@@ -1,11 +1,4 @@
-"""
-Tests of programs that fork while using a cluster, as multiprocessing and web servers do.
-
-In the programs, ``value`` is a client, or a ``ReplicatedValue``: a server embedded in the program.
-Without a key, ``get`` and ``set`` access the cluster's single replicated value.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""Tests of programs that fork while using a cluster, as multiprocessing and web servers do."""
 
 import subprocess
 import sys

@@ -1,8 +1,4 @@
-"""
-Tests the pytest fixture ``multipaxos_store`` under freezegun and time-machine.
-
-The fixture gives a user's tests a client of a temporary server.
-"""
+"""Tests the pytest fixture ``multipaxos_store`` under freezegun and time-machine."""
 
 import subprocess
 import sys

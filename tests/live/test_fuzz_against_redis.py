@@ -2,8 +2,6 @@
 Tests of the differential fuzzer, which sends the same commands to multipaxos and to Redis.
 
 It only counts differences that the manual documents ("stated"), and reports any other as a finding.
-A step's mode says how its command is sent: alone, in a transaction, in a Lua script, or by another
-client.
 """
 
 import shutil

@@ -1,10 +1,4 @@
-"""
-Tests of hand-over (leadership transfer) between real servers, while a client writes.
-
-A master hands over on ``multipaxos handover``, and when it is shut down.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""Tests of hand-over (leadership transfer) between real servers, while a client writes."""
 
 from collections.abc import Iterator
 from pathlib import Path

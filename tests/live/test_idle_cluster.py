@@ -1,8 +1,4 @@
-"""
-An idle master renews its lease without writing to disk.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""An idle master renews its lease without writing to disk."""
 
 from itertools import pairwise
 from pathlib import Path

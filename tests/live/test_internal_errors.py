@@ -1,10 +1,7 @@
 """
 Real servers and Redis proxies that hit a bug, or lack Lua, keep serving if they can, or else exit.
 
-The bugs are injected by patching the program before it starts. A busy connection is handed off to
-the I/O worker, a separate fast path.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+The bugs are injected by patching the program before it starts.
 """
 
 import subprocess

@@ -1,11 +1,4 @@
-"""
-A client notices nothing when the server hands its connection off to the I/O worker.
-
-The worker is a fast path with its own epoll instance. It takes over connections that send many
-unpipelined requests.
-
-The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
-"""
+"""A client notices nothing when the server hands its connection off to the I/O worker."""
 
 import socket
 import sys

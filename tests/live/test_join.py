@@ -1,11 +1,4 @@
-"""
-Tests of ``multipaxos.join`` in typical applications, and of its server's lifecycle.
-
-``join`` returns a client (a store), and starts one background server that the application's
-processes on a host share. The fixture ``machine`` is such a host. Lower-case keywords of its
-``start`` become ``MULTIPAXOS_*`` environment variables: ``peers`` lists the replicas, and ``me``
-names this one.
-"""
+"""Tests of ``multipaxos.join`` in typical applications, and of its server's lifecycle."""
 
 import os
 import signal

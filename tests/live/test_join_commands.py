@@ -1,10 +1,4 @@
-"""
-The CLI finds the cluster through the environment variables of ``join``, as in a one-off container.
-
-``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
-voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
-temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
-"""
+"""The CLI finds the cluster through the variables of ``join``, as in a one-off container."""
 
 import pytest
 from click.testing import CliRunner

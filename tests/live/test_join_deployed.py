@@ -1,10 +1,4 @@
-"""
-``join`` in production: readiness probes, packaging, shutdown, and failing disks and networks.
-
-``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
-voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
-temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
-"""
+"""``join`` in production: readiness probes, packaging, shutdown, and failing disks and networks."""
 
 import os
 import shutil

@@ -1,10 +1,4 @@
-"""
-Clients survive forks, even those that skip Python's at-fork hooks, as uWSGI's do by default.
-
-``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
-voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
-temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
-"""
+"""Clients survive forks, even those that skip Python's at-fork hooks, as uWSGI's do by default."""
 
 import shutil
 import sys

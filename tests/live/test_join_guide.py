@@ -1,12 +1,4 @@
-"""
-Runs the applications and operating procedures of the guides to ``join``, exactly as documented.
-
-The example application, ``hall``, books seats and prints a sales report on a schedule.
-
-``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
-voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
-temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
-"""
+"""Runs the applications and procedures of the guides to ``join``, exactly as documented."""
 
 import os
 import re

@@ -1,14 +1,4 @@
-"""
-Recipes (coordination primitives) on a store from ``join``, and test isolation under pytest.
-
-A ``Configuration`` is a local, self-updating copy of the keys under a prefix. A ``Schedule`` runs a
-periodic job in one process at a time, and passes it the due time and a fencing token. A ``Party``
-tracks group membership. The supervisor is the thread that keeps the local server running.
-
-``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
-voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
-temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
-"""
+"""Recipes on a store from ``join``, and test isolation under pytest."""
 
 import re
 import sys

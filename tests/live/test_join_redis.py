@@ -1,10 +1,4 @@
-"""
-``redis_url`` starts a local proxy through which Redis clients reach a cluster made by ``join``.
-
-``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
-voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
-temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
-"""
+"""``redis_url`` starts a proxy through which Redis clients reach a cluster made by ``join``."""
 
 import os
 import re

@@ -1,9 +1,8 @@
 """
 A short run of ``python -m tools.join_storm``, and tests of its checkers.
 
-A storm injects faults under load. Here it targets the replicas of a web application, which form
-their own cluster with ``join``. Each write has a unique id, its receipt. The checker compares the
-write's HTTP status with the number of times it was applied.
+Each write has a unique id, its receipt. The checker compares the write's HTTP status with the
+number of times it was applied.
 """
 
 from collections.abc import Iterator

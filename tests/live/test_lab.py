@@ -1,9 +1,4 @@
-"""
-``multipaxos lab`` as a real process: it listens on loopback only, and exits on Ctrl+C.
-
-The lab is a web page for learning Paxos. Its API call ``play`` runs a scenario script on a
-simulated cluster. In a script, ``rough`` and ``cruel`` are levels of fault injection.
-"""
+"""``multipaxos lab`` as a real process: it listens on loopback only, and exits on Ctrl+C."""
 
 import json
 import re

@@ -1,9 +1,4 @@
-"""
-Real servers replicate values that are too large for a datagram, and catch up on large states.
-
-``cluster.propose(uid, value)`` writes a single replicated value through the server *uid*, and
-``cluster.get(uid)`` reads it. A "plain" cluster has no master.
-"""
+"""Real servers replicate values that are too large for a datagram, and catch up on large states."""
 
 import socket
 from pathlib import Path

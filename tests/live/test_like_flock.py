@@ -1,12 +1,8 @@
 """
 ``multipaxos lock -- COMMAND`` behaves like COMMAND, with ``flock`` as the oracle.
 
-``multipaxos lock`` runs a command while it holds a distributed lock. Its watchdog process kills the
-command if the lock may be lost.
-
 Each scenario is a shell script in which ``"$@"`` expands to a command's wrapper: nothing ("bare"),
 flock, or our lock. It runs under a shell with job control at a terminal, and as cron would run it.
-The fixture ``store`` runs a server, and ``unforked`` bypasses the tests' fork server.
 """
 
 import fcntl

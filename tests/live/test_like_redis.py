@@ -1,10 +1,9 @@
 """
 Differential tests: random commands get the same replies from our store as from a real Redis.
 
-Commands run alone, in MULTI and in Lua scripts. MACHINE_COMMANDS declares the commands of
-``Dictionary``, our key-value state machine; COMMAND_TABLE has the connection and server commands.
-Our servers inject arguments to make commands deterministic, such as a random seed after ``DRAW``.
-Redis does not know these arguments. An error reply is represented as a ``str``.
+Commands run alone, in MULTI and in Lua scripts. Our servers inject arguments to make commands
+deterministic, such as a random seed after ``DRAW``. Redis does not know these arguments. An error
+reply is represented as a ``str``.
 
 For a long run, set ``LIKE_REDIS_ROUNDS`` to the number of passes over all commands.
 """

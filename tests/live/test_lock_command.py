@@ -1,11 +1,4 @@
-"""
-``multipaxos lock`` runs a command under a distributed lock; ``multipaxos locks`` lists the locks.
-
-The wrapper is the ``multipaxos lock`` process. Its child, the watchdog, starts the command and
-kills it if the lock may be lost. The command gets a fencing token in MULTIPAXOS_TOKEN. With
-``--period``, it runs at most once per period across all hosts. If the lock is busy, the exit code
-is 3, or that of ``--busy-code``. Tests marked ``unforked`` start a fresh interpreter.
-"""
+"""``multipaxos lock`` runs a command under a lock; ``multipaxos locks`` lists the locks."""
 
 import json
 import os

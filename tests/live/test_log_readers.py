@@ -1,8 +1,4 @@
-"""
-Servers keep serving when their standard output is blocked, closed, or on a full disk.
-
-``multipaxos server`` runs one server; ``multipaxos cluster`` runs all of them as child processes.
-"""
+"""Servers keep serving when their standard output is blocked, closed, or on a full disk."""
 
 import fcntl
 import json

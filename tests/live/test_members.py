@@ -1,10 +1,4 @@
-"""
-Membership changes on real servers, and recovery after a majority is permanently lost.
-
-``multipaxos recover`` (``go_on_alone`` in the client) forces a new cluster from one survivor. That
-starts a successor chain, and the old chain is "given up". *config_uids* names the servers that a
-process finds in its configuration file, and ``--via`` the servers that a command contacts.
-"""
+"""Membership changes on real servers, and recovery after a majority is permanently lost."""
 
 import asyncio
 import json

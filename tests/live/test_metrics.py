@@ -1,8 +1,4 @@
-"""
-The HTTP endpoints of real servers: Prometheus metrics, ``/healthz`` and ``/readyz``.
-
-In a server's messages, "no memory" means that it has no stored state.
-"""
+"""The HTTP endpoints of real servers: Prometheus metrics, ``/healthz`` and ``/readyz``."""
 
 import socket
 from collections.abc import Iterator

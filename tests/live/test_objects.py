@@ -1,10 +1,4 @@
-"""
-Typed dicts and atomic functions on real servers, and an application that uses them.
-
-A ``ReplicatedDict`` stores typed objects under a key prefix. ``store.atomic`` turns a function into
-an optimistic transaction. A store is either a client (``Value``) or a server embedded in the
-program (``ReplicatedValue``). The example, ``hall``, books seats, and its leader prints reports.
-"""
+"""Typed dicts and atomic functions on real servers, and an application that uses them."""
 
 import asyncio
 import inspect

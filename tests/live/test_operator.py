@@ -1,10 +1,4 @@
-"""
-What an operator sees and does: an upgrade and its rollback, quorum loss, and a one-way partition.
-
-The replicated setting ("rule") ``machine_version`` is the version of the state machine. It rises
-once all servers are upgraded, unless MULTIPAXOS_HOLD_VERSION pins it until ``multipaxos upgrade
-finish``.
-"""
+"""What an operator sees: an upgrade and its rollback, quorum loss, and a one-way partition."""
 
 import json
 from datetime import UTC, datetime

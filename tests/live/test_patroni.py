@@ -1,9 +1,4 @@
-"""
-Patroni, the failover manager for PostgreSQL, uses real multipaxos servers in place of etcd.
-
-The ``multipaxos`` section of Patroni's configuration either embeds a server in Patroni, or lists
-external servers. ``founding_grace_seconds`` is a wait before a new cluster is bootstrapped.
-"""
+"""Patroni uses real multipaxos servers in place of etcd."""
 
 import json
 import subprocess

@@ -1,9 +1,7 @@
 """
 The multipaxos backend for Patroni, while hosts are added, removed and fail.
 
-Patroni manages PostgreSQL failover through a store such as etcd. Our store, ``Multipaxos``, can
-embed a server in each Patroni process. These tests use it without Patroni's main loop. A reminder
-is a repeated log warning.
+These tests use the store without Patroni's main loop.
 """
 
 import atexit

@@ -1,9 +1,7 @@
 """
 Pipelining: real servers with a round trip of 40 ms keep many links in flight.
 
-A server "accepts early" when it votes on a link before the previous link is decided.
-``tools.storm``, our chaos test, provides the faults and a load that increments ``COUNTERS`` keys,
-which ``load.finish`` verifies. ``--plain`` runs textbook Paxos, without optimizations.
+``tools.storm`` provides the faults and the load.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,10 +1,8 @@
 """
-The recipes (locks, elections, queues and the like) on real servers.
+The recipes on real servers.
 
 They are tested against the client library of release 0.2, under asyncio and gevent, and after a
-fork. A ``Value`` is a client. A ``Session`` renews the leases of the keys that it holds. A
-``Party`` tracks group membership. A ``Configuration`` is a local, self-updating copy of the keys
-under a prefix. A lock's wait queue is stored in the key ``<lock>#line``.
+fork.
 """
 
 import asyncio

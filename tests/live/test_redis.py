@@ -1,9 +1,4 @@
-"""
-redis-cli, redis-benchmark and redis-py work unchanged against real servers.
-
-A dictionary is a key-value store. The default state machine also has a register: a single value
-that ``SET value``, ``GET`` and ``CAS`` access without a key.
-"""
+"""redis-cli, redis-benchmark and redis-py work unchanged against real servers."""
 
 import csv
 import json

@@ -1,9 +1,4 @@
-"""
-``multipaxos schedules`` lists periodic jobs, and with ``--check`` fails if one needs attention.
-
-A ``Schedule`` is a distributed cron job. It records its last run in the key ``<key>#last``, and
-holds the lock ``<key>#running`` during a run. The fixture ``store`` is a real server.
-"""
+"""``multipaxos schedules`` lists schedules, and with ``--check`` fails if one needs attention."""
 
 import json
 import re

@@ -1,10 +1,4 @@
-"""
-How a real server starts and stops: signals, lost or damaged state, fatal errors, and systemd.
-
-A trace is a file with one JSON event per line. Each process run begins with a header event of kind
-``trace``; ``called`` and ``returned`` bracket a client's request. A server that "waits to hear"
-has not yet heard from its peers.
-"""
+"""How a real server starts and stops: signals, lost or damaged state, fatal errors, and systemd."""
 
 import os
 import signal

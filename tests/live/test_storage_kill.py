@@ -2,8 +2,6 @@
 Each storage backend keeps every acknowledged save when its process is killed with SIGKILL.
 
 Each save appends one link, so ``state.instance``, the number of the next link, counts the saves.
-``birth`` is a server's incarnation id, and ``since`` is the earliest link that a request can be in.
-The state machine, ``Register``, holds the value of the last SET.
 """
 
 import os

@@ -1,11 +1,4 @@
-"""
-Real servers with user-written strategies, and with textbook Paxos only (``--plain``).
-
-A strategy is a mixin that changes one aspect of the protocol; ``--with`` adds it to a server. With
-``Favourite``, servers forward their requests to C. ``PreVoting`` polls the peers before it
-proposes, and they reply ``Willing``. ``multipaxos conform`` checks the servers' traces against the
-protocol.
-"""
+"""Real servers with user-written strategies, and with textbook Paxos only (``--plain``)."""
 
 import subprocess
 import sys

@@ -1,9 +1,4 @@
-"""
-``temporary_store`` and the fixture ``multipaxos_store`` give users' tests a throwaway server.
-
-Both yield a ``Value``, which is the blocking client. The server, a ``BlockingReplicatedValue``,
-runs inside the test's process.
-"""
+"""``temporary_store`` and the fixture ``multipaxos_store`` give users' tests a throwaway server."""
 
 import socket
 import subprocess

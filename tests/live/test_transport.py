@@ -1,9 +1,4 @@
-"""
-With ``--transport tcp``, servers send all peer messages over TCP instead of UDP.
-
-``cluster.propose(uid, value)`` writes a single replicated value through the server *uid*, and
-``cluster.get(uid)`` reads it. A "plain" cluster has no master.
-"""
+"""With ``--transport tcp``, servers send all peer messages over TCP instead of UDP."""
 
 from pathlib import Path
 

@@ -1,10 +1,4 @@
-"""
-The operator's commands while a cluster and its restored copy both run, as in a recovery drill.
-
-Restoring a backup starts a new chain. Unless ``--copy`` is given, it makes the original chain
-obsolete ("given up"). *config_uids* names the servers that a process finds in its configuration
-file, and ``--via`` selects the server to contact.
-"""
+"""The operator's commands while a cluster and its restored copy both run, as in a drill."""
 
 from collections.abc import Iterator
 from pathlib import Path

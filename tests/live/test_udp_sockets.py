@@ -1,9 +1,7 @@
 """
 ``PeerMessenger``, the transport between servers, on real sockets and a real Twisted reactor.
 
-It sends small messages over UDP and large messages over TCP, or all over TCP with *tcp_only*. The
-messages' contents do not matter here. ``Sync`` is a small status message, and ``CatchUp`` carries a
-snapshot and the cluster's bootstrap record (``Founding``).
+The messages' contents do not matter here.
 """
 
 import gc

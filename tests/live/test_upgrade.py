@@ -1,8 +1,7 @@
 """
 Rolling upgrades from older releases while clients write, and disks rolled back to an older copy.
 
-The older releases are unpacked from git. Rules are the cluster's replicated settings. The rule
-``machine_version``, the state machine's version, rises once every server has been upgraded.
+The older releases are unpacked from git.
 """
 
 import atexit

@@ -1,10 +1,4 @@
-"""
-Logins and per-prefix permissions on real servers, through our client, our CLI and redis-py.
-
-Servers reload the users file when it changes; ``with_new_stamp`` gives it a newer version stamp. A
-``Value`` is our blocking client, and a ``Configuration`` is a local copy of the keys under a
-prefix, which a watch keeps current. ``rules`` is the command for replicated settings.
-"""
+"""Logins and per-prefix permissions on real servers, through our client, our CLI and redis-py."""
 
 import asyncio
 import json

@@ -1,11 +1,4 @@
-"""
-A replicated Valkey (or Redis) as its users run it: failover, snapshots, quota and configuration.
-
-``multipaxos valkey`` runs a keeper: a process that supervises a Valkey, proxies its clients, and
-stores its replication stream in the cluster. One keeper is the primary, and standbys can take over.
-A keeper with ``--forward-only`` only proxies. ``set_rule`` changes a replicated setting of the
-cluster.
-"""
+"""A replicated Valkey as its users run it: failover, snapshots, quota and configuration."""
 
 import os
 import random
@@ -182,7 +175,6 @@ def test_death_of_each_server_breaks_no_connection(
     for number, uid in enumerate(UIDS, start=1):
         cluster.kill(uid)
         assert client.incr("count") == number
-        # "dictionary" is the key-value state machine.
         cluster.start(uid, options=["--state", "dictionary", "--quiet"])
         cluster.wait_until_serving(*UIDS)
 

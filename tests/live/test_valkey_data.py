@@ -1,11 +1,4 @@
-"""
-A real Valkey's data is recovered after a deletion, from a bad log, and from a backup.
-
-``multipaxos valkey`` runs a keeper: a process that supervises a Valkey, proxies its clients, and
-stores its replication stream in the cluster. One keeper is the primary, and standbys can take over.
-The stored head record lists the log's chunks (``pieces``). ``set_rule`` changes a replicated
-setting of the cluster.
-"""
+"""A real Valkey's data is recovered after a deletion, from a bad log, and from a backup."""
 # ruff: noqa: F811 - fixtures
 
 import os

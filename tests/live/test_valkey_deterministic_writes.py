@@ -3,10 +3,6 @@ Writes that Valkey would replay differently must give the same data after a fail
 
 Examples are SORT with ties, and commands on hashes with expired fields. They are rewritten as Lua
 scripts, so that the log holds their results.
-
-``multipaxos valkey`` runs a keeper: a process that supervises a Valkey, proxies its clients, and
-stores its replication stream in the cluster. One keeper is the primary, and standbys can take over.
-``set_rule`` changes a replicated setting of the cluster.
 """
 # ruff: noqa: F811 - fixtures
 

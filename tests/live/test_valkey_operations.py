@@ -1,10 +1,4 @@
-"""
-A replicated Valkey in a cluster with TLS and users: backups, permissions and the storage format.
-
-``multipaxos valkey`` runs a keeper: a process that supervises a Valkey, proxies its clients, and
-stores its replication stream in the cluster. One keeper is the primary for a term, as in Raft, and
-standbys can take over.
-"""
+"""A replicated Valkey with TLS and users: backups, permissions and the storage format."""
 
 import re
 import shlex

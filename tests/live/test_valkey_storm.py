@@ -1,9 +1,8 @@
 """
-A short storm (fault injection under load) against a replicated Valkey, and tests of its checker.
+A short storm against a replicated Valkey, and tests of its checker.
 
-In ``multipaxos valkey``, a primary stores Valkey's writes in the cluster before it replies. A "cut"
-fault partitions the primary from the Paxos cluster, and a "freeze" fault pauses it. A "resting"
-primary has no writes in flight.
+A "cut" fault partitions the primary from the Paxos cluster, and a "freeze" fault pauses it. A
+"resting" primary has no writes in flight.
 """
 
 from pathlib import Path

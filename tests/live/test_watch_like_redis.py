@@ -1,9 +1,4 @@
-"""
-A random command aborts a transaction that WATCHes its key exactly when it does so in real Redis.
-
-MACHINE_COMMANDS declares the commands of ``Dictionary``, our key-value state machine. A qualified
-key includes the number of its database. An error reply is represented as a ``str``.
-"""
+"""A random command aborts a transaction that WATCHes its key exactly when it does so in Redis."""
 
 from random import Random
 from typing import Any

@@ -1,10 +1,4 @@
-"""
-The commands and APIs for learners and developers work with Python for Windows, run under Wine.
-
-``practice`` checks a learner's exercises, ``course grade`` grades a student's server, and
-``example/`` is a minimal Paxos implementation. ``join`` starts a background server for an
-application, and ``redis_url`` starts a proxy for Redis clients.
-"""
+"""The tools for learners and developers work with Python for Windows, run under Wine."""
 
 import json
 import os

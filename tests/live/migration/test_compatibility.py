@@ -1,9 +1,4 @@
-"""
-Tests of ``multipaxos migrate --check``, the dry run before data is copied out of Redis.
-
-It reports commands and features that the source has used and the target lacks. The fixtures are
-clients of real Redis servers and of a multipaxos cluster.
-"""
+"""Tests of ``multipaxos migrate --check``, the dry run before data is copied out of Redis."""
 
 from typing import Any
 

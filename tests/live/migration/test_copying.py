@@ -1,10 +1,4 @@
-"""
-Tests of ``multipaxos migrate``, which copies keys between Redis and a multipaxos cluster.
-
-The fixtures are clients of real servers, except ``proxy``, the address of our Redis proxy in front
-of the cluster. A large value is built under a temporary staging key, so the target never has a
-partial key. ``--check`` is a dry run.
-"""
+"""Tests of ``multipaxos migrate``, which copies keys between Redis and a multipaxos cluster."""
 
 import itertools
 import re

@@ -1,8 +1,7 @@
 """
 Tests of ``multipaxos migrate`` when the source or the target refuses a request.
 
-The command copies keys between Redis and a multipaxos cluster. It retries in smaller chunks, or
-reports the key and copies the rest. The fixtures are clients of real servers.
+The command retries in smaller chunks, or reports the key and copies the rest.
 """
 
 import re

@@ -1,9 +1,7 @@
 """
 ``multipaxos migrate`` never exits with 0 if its copy may be stale or partial.
 
-The command copies keys between Redis and a multipaxos cluster, in three phases: check, copy and
-compare. The fixtures are clients of real servers. Here, "master" and "link" refer to Redis
-replication.
+Here, "master" and "link" refer to Redis replication.
 """
 
 import os
