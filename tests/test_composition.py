@@ -1,11 +1,4 @@
-"""
-Tests of composing a replica's class from strategies, which are mixins that are selected by name.
-
-The outermost strategy comes first in the method resolution order. ``CUSTOM_MODULE`` has sample
-user-written strategies, some of them deliberately invalid. ``NON_TEXTBOOK_GROUP`` stands for all
-strategies that are only optimizations; they are in the package ``speed``. ``NOT_EXPLORED`` lists
-those that the model checker leaves out.
-"""
+"""Tests of composing a replica's class from strategies that are selected by name."""
 
 import pytest
 

@@ -1,9 +1,4 @@
-"""
-Tests of ``find_machine``, which loads a state machine by its name or as ``module:Class``.
-
-A machine's ``kind`` is its name, its ``forms`` declare its commands, and ``is_keyed`` says that its
-state is a map of keys. ``GuardedMachine`` wraps a custom machine to validate what it returns.
-"""
+"""Tests of ``find_machine``, which loads a state machine by its name or as ``module:Class``."""
 
 from typing import ClassVar
 

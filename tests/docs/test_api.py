@@ -1,8 +1,4 @@
-"""
-The generated API reference shows each method's real signature and docstring.
-
-Recipes are the client's coordination classes, such as locks and queues.
-"""
+"""The generated API reference shows each method's real signature and docstring."""
 
 import inspect
 import re

@@ -2,8 +2,7 @@
 Every code block in the documentation is executed, or checked against the code.
 
 A block's kind is the info string of its fence, and selects a check in ``CHECKS``. "Live" blocks
-need real servers. ``multipaxos attack`` is our Maelstrom-style tester, and "hall" is the manual's
-example application.
+need real servers.
 """
 
 import contextlib

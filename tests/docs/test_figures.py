@@ -1,8 +1,4 @@
-"""
-The line counts in README.md and ARCHITECTURE.md, and the limits in the manual, match the code.
-
-The instruments are the tools for testing and study, and the lab is their browser interface.
-"""
+"""The line counts in README.md and ARCHITECTURE.md, and the limits in docs/, match the code."""
 
 import re
 

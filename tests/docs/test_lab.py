@@ -1,9 +1,4 @@
-"""
-The manual's URLs into the lab work, and the docstring of a run's JSON matches a real run.
-
-The lab is a web page that replays runs of a simulated cluster. Its story is an illustrated
-tutorial, whose frames the manual calls pictures.
-"""
+"""The manual's URLs into the lab work, and the docstring of a run's JSON matches a real run."""
 
 import re
 from itertools import takewhile

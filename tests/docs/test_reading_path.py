@@ -1,8 +1,4 @@
-"""
-docs/reading-the-code.md lists the functions that one write really calls.
-
-A Stage is a simulated cluster driven by script commands.
-"""
+"""docs/reading-the-code.md lists the functions that one write really calls."""
 
 import cProfile
 import inspect

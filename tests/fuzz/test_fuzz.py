@@ -1,9 +1,7 @@
 """
-Tests of tools/fuzz, which fuzzes the servers' Redis port. They need neither Atheris nor Redis.
+Tests of tools/fuzz, which fuzzes the servers' Redis port.
 
-A session is one fuzz input: a route (where the client connects), a user, and commands, each with a
-send mode such as "alone" or "pipeline". The fixture *internal_errors* collects the exceptions that
-servers caught, and fails a test that leaves any in it.
+They need neither Atheris nor Redis.
 """
 
 from collections import Counter

@@ -1,7 +1,7 @@
 """
 The Containerfile, the Compose files and their cluster configuration are valid and consistent.
 
-``all_blocks`` returns the manual's code blocks. No container engine is needed.
+No container engine is needed.
 """
 
 import json

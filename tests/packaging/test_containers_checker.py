@@ -1,9 +1,7 @@
 """
-The checker of ``make containers`` finds violations, and the manual has the commands that it runs.
+Tests of the checker of ``make containers``.
 
-``make containers`` follows the operations guide under Compose and Kubernetes, while each writer
-increments its own counter. FAULT_LIMITS and OUTAGE_LIMITS are the limits on failed calls and stalls
-during a tolerated fault and during an expected outage. ``hall`` is the guide's example application.
+It must find violations, and the manual must have the commands that it runs.
 """
 
 import re

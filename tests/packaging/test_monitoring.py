@@ -1,9 +1,8 @@
 """
 Tests of the Prometheus alerting rules ("alarms") and the Grafana dashboard that we ship.
 
-They may only use metrics that are exported by a server, a proxy, or a keeper (the process that
-stores a Valkey server's writes in the cluster). Tests that evaluate PromQL need Prometheus'
-``promtool``, and are skipped without it.
+They may only use metrics that are exported by a server, a proxy, or a keeper. Tests that evaluate
+PromQL need Prometheus' ``promtool``, and are skipped without it.
 """
 
 import json

@@ -1,7 +1,7 @@
 """
 Tests that our pytest plugin does no harm in projects that do not use it.
 
-The plugin provides the fixture ``multipaxos_store``. Once installed, every pytest run loads it.
+Once it is installed, every pytest run loads it.
 """
 
 import runpy

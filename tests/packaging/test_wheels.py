@@ -2,8 +2,7 @@
 Tests that the three wheels work both alone and side by side.
 
 They contain the single-decree Paxos library ``composable_paxos``, the client library, and the full
-package. They are built offline, with the installed build backend. The fixture ``multipaxos_store``
-is a client (class ``Value``) of a running cluster.
+package. They are built offline, with the installed build backend.
 """
 
 import os

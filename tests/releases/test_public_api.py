@@ -3,7 +3,6 @@ Tests that the manual lists the whole public API, and that released APIs keep wo
 
 Each release with new public names has a folder here. Its file ``names`` lists at least those names
 and their arguments, by module. Its other files hold the Python examples from that release's manual.
-``new_name`` returns the current name of a module that has moved.
 """
 
 import ast

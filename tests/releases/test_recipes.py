@@ -1,9 +1,8 @@
 """
 Tests on real servers that the recipes still behave as earlier releases documented.
 
-Recipes are client-side locks, elections, queues and the like. Each release's file
-``recipes.program`` has test functions that passed with that release. They take a client (class
-``Value``) and the servers' addresses.
+Each release's file ``recipes.program`` has test functions that passed with that release. They take
+a client and the servers' addresses.
 """
 
 import runpy
