@@ -1,5 +1,5 @@
 """
-A strategy that writes to disk only for votes, and lets little wait for it.
+A strategy that defers saving decided links, and sends Accepts and answers before the save.
 
 A vote is a promise or an acceptance. The strategy is safe for these reasons:
 
