@@ -83,8 +83,7 @@ def test_a_simulation_is_repeated_with_its_strategies(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_campaign_keeps_the_dependencies_of_an_added_strategy() -> None:
-    # "fixed-order" picks the master without elections. It needs "forwarding" of requests to the
-    # master, but not local "reads".
+    # "fixed-order" needs "forwarding", so no run may leave that out. It does not need "reads".
     campaign = ("--runs", "24", "--seconds", "1", "--jobs", "1", "--seed", "1")
 
     result = run("simulate", *campaign, "--with", "fixed-order")
