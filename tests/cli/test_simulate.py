@@ -263,7 +263,7 @@ def test_a_violation_is_explained_drawn_and_reproducible() -> None:
             "--seed 124716194 --servers 2 --seconds 1 --faults none --bug backoff-in-step --rate "
             "8 --founded --keep-requests 8-9 --switch-off delay ",
             ("Prepare 2.A", "Prepare 4.B", "and so on"),
-            "Prepare 19.",
+            "Prepare 20.",
             id="the beginning of an endless duel",
         ),
         pytest.param(
@@ -321,7 +321,7 @@ def test_a_violation_is_explained_drawn_and_reproducible() -> None:
             "--state-machine dictionary --bug held-keeps-its-place --clients 1 --rate 99.64 "
             "--founded --focus scripts --keep-requests none --switch-off delay ",
             ("SET slow 6", "-> no reply <- here"),
-            "PUBLISH",
+            "AUTH",
             id="the script that is waited for",
         ),
         pytest.param(

@@ -318,7 +318,7 @@ def test_existing_servers_are_measured_and_left_unchanged(tmp_path: Path) -> Non
 
     assert (result.returncode, result.stderr) == (0, ""), result
     assert "Clients" in result.stdout
-    assert "What the servers took" not in result.stdout
+    assert "Servers, the master first" not in result.stdout
     assert getattr(remaining_keys, "result", None) == ("mine",)
 
 
