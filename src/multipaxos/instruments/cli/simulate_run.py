@@ -43,7 +43,7 @@ NO_REDIS_CLIENTS = (
     "This run has ordinary clients. Redis clients need --state-machine dictionary, fixed members, "
     "and with a master the strategies forwarding and detours."
 )
-"""Strategies are optional protocol features. These two carry requests to the master."""
+"""These two strategies carry requests to the master."""
 
 
 def simulate_one(printer: Printer, plan: RunPlan, trace: Path | None) -> int:
