@@ -229,6 +229,7 @@ def test_a_subclass_of_a_built_in_strategy_comes_directly_before_it() -> None:
         ),
         (f"{CUSTOM_MODULE}:Silent", (), "has no docstring: its first line tells what"),
         (f"{CUSTOM_MODULE}:Lost", (), "inside='luck'"),
+        (f"{CUSTOM_MODULE}:WithoutComma", (), 'add a comma, as in needs=("forwarding",)'),
         (
             f"{CUSTOM_MODULE}:Misspelt",
             (),

@@ -187,6 +187,12 @@ def find_strategy(name: str) -> type[BaseReplicatedValue]:
             f"{name}.strategy must be a {Strategy.__module__}.Strategy whose 'inside' is empty "
             f"or names a built-in strategy, not {declaration!r}"
         )
+    needs: object = declaration.needs
+    if isinstance(needs, str) and needs:
+        raise UnknownStrategyError(
+            f"{name}.strategy has a string for 'needs', which takes a tuple: add a comma, as in "
+            f'needs=("{needs}",)'
+        )
     problem = _problem_in_messages(cast("type", mixin)) or _problem_in_methods(cast("type", mixin))
     if problem:
         raise UnknownStrategyError(f"the class {name} {problem}")

@@ -89,6 +89,12 @@ class Lost(BaseReplicatedValue):
     strategy = Strategy(inside="luck")
 
 
+class WithoutComma(BaseReplicatedValue):
+    """Needs a string instead of a tuple."""
+
+    strategy = Strategy(needs=("forwarding"))  # type: ignore[arg-type]  # fmt: skip
+
+
 class Nameless(BaseReplicatedValue):
     """Says nothing that makes sense of itself."""
 
