@@ -138,6 +138,37 @@ def test_one_command_checks_a_copy(
     exit_code, output = check_copy(tmp_path)
 
     assert (exit_code, expected_output in output) == (code, True), output
+    assert "Warning" not in output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "method, body, meant",
+    [
+        ("recieve_accept", "pass", "receive_accept"),
+        ("receive_acept", "pass", "receive_accept"),
+        ("round_lots", "pass", "round_lost"),
+        ("received_accept", "self.received_accept", None),
+        ("describe", "pass", None),
+    ],
+)
+def test_a_misspelt_hook_gets_a_warning_and_still_passes(
+    tmp_path: Path, method: str, body: str, meant: str | None
+) -> None:
+    CliRunner().invoke(main, ["example", str(tmp_path)])
+    server = tmp_path / "server.py"
+    mixin = (
+        "from composable_paxos import Accept\n"
+        f"class Mine:\n    def {method}(self, sender, message: Accept): {body}\n"
+        "class Server(Mine, "
+    )
+    server.write_text(server.read_text("utf-8").replace("class Server(", mixin), "utf-8")
+
+    code, output = check_copy(tmp_path)
+
+    warnings = [line for line in output.splitlines() if line.startswith("Warning")]
+    expected = f"Warning: nothing calls Mine.{method}. Did you mean {meant}?"
+    assert (code, warnings) == (0, [expected] if meant else [])
 
 
 @pytest.mark.parametrize(

@@ -46,7 +46,7 @@ def _check_copy(copy: Path) -> None:
     if (copy / "composable_paxos.py").exists() or (copy / "composable_paxos/__init__.py").exists():
         raise BadInputError(f"The check cannot use the composable_paxos in {copy}; write a mixin.")
     with exit_if_stuck(copy):
-        failure = first_failure(copy)
+        failure = first_failure(copy, warn=lambda text: click.echo(f"Warning: {text}", err=True))
     if failure:
         raise CliFailureError(failure)
     # The rules are the invariants of Paxos. --master is the example's option for a stable leader.

@@ -1,10 +1,13 @@
 """Test a user's copy of our small Paxos server under faults, and show the shortest failing run."""
 
+import re
 import sys
 import traceback
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import redirect_stdout
+from difflib import get_close_matches
 from importlib import import_module
+from inspect import isfunction
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -19,8 +22,11 @@ RUNS = 800
 SHRINK_EVENTS_MAX = 120_000
 """After the first failure, the search for a shorter one ends after this many events."""
 
+SIMILARITY_MIN = 0.8
+"""How much a method's name must resemble a hook's to count as a misspelling, from 0 to 1."""
 
-def first_failure(folder: Path) -> str | None:
+
+def first_failure(folder: Path, *, warn: Callable[[str], None]) -> str | None:
     """Import and check the copy in *folder*. Return a description of its failure, or None."""
     sys.path.insert(0, str(folder))
     with redirect_stdout(None):
@@ -31,12 +37,31 @@ def first_failure(folder: Path) -> str | None:
         except (Exception, SystemExit) as error:  # noqa: BLE001 - it is the user's code.
             return f"It cannot be imported.\n{_format_error(error, folder)}"
         example = SimpleNamespace(**vars(servers) | vars(core) | vars(messenger))
+        for warning in _misspelt_hooks(example, folder):
+            warn(warning)
         try:
             run = shortest_failure(generate_runs(example, range(RUNS)))
         except KeyboardInterrupt as error:  # The copy may be in an endless loop, so show where.
             sys.stderr.write(f"{_format_error(error, folder)}\n")
             raise
     return format_failure(run, folder) if run else None
+
+
+def _misspelt_hooks(example: Any, folder: Path) -> Iterator[str]:
+    """Describe each method that nothing calls, and whose name resembles an inherited one."""
+    source = "\n".join(path.read_text("utf-8", "replace") for path in folder.glob("*.py"))
+    called = set(re.findall(r"[.\"'](\w+)", source))
+    # A message is dispatched by the name of its class, so no source names the method for it.
+    for kind in re.findall(r"\b[A-Z]\w*", source):
+        called.add("receive" + re.sub("([A-Z])", r"_\1", kind).lower())
+    servers = (getattr(example, name, object) for name in ("Server", "MasterServer"))
+    classes = dict.fromkeys(cls for server in servers for cls in server.__mro__[:-1])
+    for cls in classes:
+        hooks = {name for other in classes if other is not cls for name in vars(other)}
+        for name, method in vars(cls).items():
+            if isfunction(method) and name not in hooks | called and not name.startswith("__"):
+                for hook in get_close_matches(name, hooks, n=1, cutoff=SIMILARITY_MIN):
+                    yield f"nothing calls {cls.__name__}.{name}. Did you mean {hook}?"
 
 
 def generate_runs(example: Any, seeds: Iterable[int]) -> Iterator[ExampleRun]:
