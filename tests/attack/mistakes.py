@@ -18,6 +18,7 @@ class Mistake(NamedTuple):
 
 
 SAVE_VOTE = '        self.save("accepted", self.accepted)\n'
+SAVE_RAISED_PROMISE = 'self.save("promised", body["ballot"])'
 BROADCAST_VOTE = '        self.broadcast({**body, "type": "accepted"})\n'
 
 MISTAKES = {
@@ -47,7 +48,7 @@ MISTAKES = {
         5, 13, {"if request not in self.replies:": "if True:"}, "store.py"
     ),
     "number reused after a restart": Mistake(
-        3, 41, {'disk.get("round", 0)': "0", "max(self.round, self.promised[0])": "self.round"}
+        3, 51, {'disk.get("round", 0)': "0", "max(self.round, self.promised[0])": "self.round"}
     ),
     "promise from before a crash counted": Mistake(
         3,
@@ -67,9 +68,10 @@ MISTAKES = {
         149,
         {
             'self.promised, self.accepted = body["ballot"], [': "self.accepted = [",
-            'self.save("promised", body["ballot"])': "pass",
+            SAVE_RAISED_PROMISE: "pass",
         },
     ),
+    "promise not saved on accept": Mistake(3, 7, {SAVE_RAISED_PROMISE: "pass"}),
     "one ballot for all servers": Mistake(1, 4, {"[self.round, self.name]": '[self.round, ""]'}),
     "late promise changes the value": Mistake(
         2,

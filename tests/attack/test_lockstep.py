@@ -99,6 +99,19 @@ def test_a_classic_mistake_is_found(tmp_path: Path, name: str) -> None:
     assert outcome.last_run.violation.rule in ("Agreement", "Progress", "Linearizability")
 
 
+def test_an_acceptor_may_take_its_promise_from_its_saved_vote(tmp_path: Path) -> None:
+    """It saves no more than the acceptor that fails this run, so only disagreement may count."""
+    mistake = MISTAKES["promise not saved on accept"]
+    loaded = 'disk.get("promised", [0, ""])'
+    edits = mistake.edits | {loaded: f'max({loaded}, disk.get("accepted", [[0, ""]])[0])'}
+    command = write_solution(tmp_path, mistake.solution, mistake._replace(edits=edits))
+
+    run = run_attack(command, mistake.milestone, only_run=mistake.failing_run).last_run
+
+    assert run.violation is None
+    assert Action.RESTART in [step.action for step in run.steps]
+
+
 def test_a_store_without_a_leader_is_too_slow(tmp_path: Path) -> None:
     """Both phases take four message delays or more."""
     violation = find_violation(write_solution(tmp_path, "store.py"), 6)

@@ -17,6 +17,7 @@ import msgspec
 from multipaxos.instruments.attack.cluster import Cluster
 from multipaxos.instruments.attack.consensus import ConsensusWorkload, LeaderWorkload, LogWorkload
 from multipaxos.instruments.attack.key_value import KeyValueWorkload
+from multipaxos.instruments.attack.late_accept import has_late_accept, play_late_accept
 from multipaxos.instruments.attack.leader_nemesis import LeaderNemesis
 from multipaxos.instruments.attack.lockstep import LockstepCluster
 from multipaxos.instruments.attack.nemesis import DEFAULT_NETWORK, Nemesis, choose_fault_mix
@@ -69,7 +70,10 @@ def run_from_seed(program: Program, setup: Setup, *, lockstep: bool = True) -> A
     """Execute the run that the seed of *setup* determines."""
     context = _checked_run(program, setup, lockstep=lockstep, collects_logs=False)
     with context as (run, cluster, workload):
-        _inject_faults(cluster, workload)
+        if lockstep and has_late_accept(setup):
+            play_late_accept(cluster, workload)
+        else:
+            _inject_faults(cluster, workload)
         _run_fault_free_phase(run, cluster, workload)
     return run
 
