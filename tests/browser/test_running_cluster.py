@@ -165,15 +165,45 @@ def test_while_nothing_happens_nothing_is_drawn(cluster_page: Page) -> None:
     cluster_page.driver.execute_async_script(WAIT_UNTIL_IDLE_JS)
 
 
-def test_the_diagram_shows_the_live_cluster_only_after_follow_is_ticked(cluster_page: Page) -> None:
+def test_the_diagram_follows_the_cluster_until_one_steps_back(cluster_page: Page) -> None:
+    assert cluster_page.title.endswith("of the running cluster")
+
+    def is_drawn() -> bool:
+        write_value(cluster_page, "A", "followed")
+        return "followed" in cluster_page.text("#spacetime")
+
+    cluster_page.wait(is_drawn, "the value in the diagram")
+    cluster_page.press_on_page(cluster_page.keys.ARROW_LEFT)
+
+    assert not cluster_page.find("[data-live=follow]").is_selected()
+
+
+def test_a_link_to_a_scenario_shows_it_until_follow_is_ticked(cluster_page: Page) -> None:
+    cluster_page.driver.get("data:,")
+    cluster_page.open("#scenario=01_happy_path")
     # The "story" element warns that the diagram shows a different run.
     assert "until “follow” is ticked" in cluster_page.text("[data-live=story]")
+    assert cluster_page.title.startswith("Happy path")
 
     cluster_page.click("[data-live=follow]")
 
     hidden = "return document.querySelector('[data-live=story]').hidden"
     cluster_page.wait(lambda: cluster_page.run_js(hidden) or None, "the cluster is in the picture")
     assert cluster_page.title.endswith("of the running cluster")
+
+
+def test_a_small_laptop_shows_the_cards_and_the_form_without_scrolling(cluster_page: Page) -> None:
+    out_of_sight = """
+        const panel = document.querySelector("#panel-live").getBoundingClientRect();
+        return [...document.querySelectorAll(".live-card, .live-row button[type=submit]")]
+          .filter((part) => part.getBoundingClientRect().bottom > panel.bottom).length;
+    """
+
+    cluster_page.resize(1366, 624)  # What a browser leaves of 768 pixels.
+    count = cluster_page.run_js(out_of_sight)
+    cluster_page.resize()
+
+    assert count == 0
 
 
 def test_a_time_range_opens_as_a_run_in_the_viewer(cluster_page: Page) -> None:

@@ -35,10 +35,12 @@ function labView(create, id, store, actions, options) {
   }
 }
 
-/** Ask for the run that is *asked* for, by its script or as a scenario; else for the first. */
-function labRun(api, { script, scenario }) {
+/** Ask for the run that is *asked* for, by its script or as a scenario; else for the first. Null for a running cluster, whose panel draws it. */
+async function labRun(api, { script, scenario }) {
   if (script !== null) return api.ask("play", { script });
-  return scenario === null ? api.opened() : api.ask("scenario", { name: scenario });
+  if (scenario !== null) return api.ask("scenario", { name: scenario });
+  const isLive = !api.offline && !api.holdsRun && (await api.ask("catalogue")).live;
+  return isLive ? null : api.opened();
 }
 
 /** Say what of *payload* is not as the link *asked*, or limits what the run tells. */
@@ -55,6 +57,7 @@ async function labOpen(store, actions, api, asked) {
   try {
     const payload = await labRun(api, asked);
     store.set({ busy: false, notice: "" });
+    if (payload === null) return;
     // A scenario is shown from its beginning; any other run is shown as far as it went.
     const begin = payload.scenario ? captionsOf(payload)[0].at : undefined;
     actions.openRun(payload, payload.title, { at: asked.at ?? begin });

@@ -3,17 +3,20 @@
 import { controlButton, controlSelect, controlSwitch } from "./controls.js";
 import { domCut, domNode, domSay, domSeconds } from "./dom.js";
 import { createLiveNetwork } from "./live-network.js";
+import { shareLinkRead } from "./share-link.js";
 
 const LIVE_LOOK_MILLISECONDS = 250;
 const LIVE_LINES_MAX = 200; // shown; the server keeps many more
 const LIVE_BRANCH = "live";
 const LIVE_FOLLOW_SECONDS = 3;
+const LIVE_SETTLE_SECONDS = 1; // the picture ends this long after the last event that is no background
 const LIVE_FOLLOW_LOOKS = 3; // polls of the cluster per picture
 const LIVE_FREEZE_SECONDS = [1, 5, 30];
 const LIVE_STORY = "The picture shows another run, not this cluster, until “follow” is ticked.";
 const LIVE_ACTIONS = [["kill", "kill -9"], ["restart", "start"], ["pause", "pause"], ["resume", "go on"]];
 const LIVE_POSSIBLE = { up: ["kill", "pause"], paused: ["kill", "resume"], down: ["restart"] };
 const LIVE_UNLISTED = new Set(["trace", "timer set", "timer fired", "timer cancelled", "saved", "answered"]);
+const LIVE_BACKGROUND = new Set([...LIVE_UNLISTED, "sent", "delivered", "dropped"]); // an idle cluster has these too
 const LIVE_TONES = {
   refused: "bad", dropped: "bad", crashed: "bad", halted: "bad", "round lost": "bad", paused: "warn", resumed: "warn", wires: "warn",
   resolved: "good", learned: "good", chosen: "good", "caught up": "good", "lease began": "lease", "lease ended": "lease", "foreign lease": "lease",
@@ -26,6 +29,7 @@ export function createLiveView(element, store, actions) {
     if (!(await api.ask("catalogue")).live) return;
     const live = new LivePanel(element, store, actions, await api.ask("live", { since: 0 }));
     actions.setPanel("live");
+    live.look();
     setInterval(() => live.look(), LIVE_LOOK_MILLISECONDS);
   };
   if (!api.offline) start().catch((error) => actions.notice(error.message));
@@ -33,15 +37,18 @@ export function createLiveView(element, store, actions) {
 
 /**
  * The view of a live cluster. `events` holds the newest events, and `next` is the number of the next one.
- * `followed` says up to which event the viewer has followed them.
+ * `followed` says up to which event the viewer has followed them, and `shown` is the run that it got for them.
  */
 class LivePanel {
   /** Fill *element* with what the cluster has *told* first. */
   constructor(element, store, actions, told) {
-    Object.assign(this, { element, store, actions, events: [], follows: false, followed: null, looks: 0, isAsking: false });
+    Object.assign(this, { element, store, actions, events: [], followed: null, shown: null, looks: 0, isAsking: false });
     const names = Object.keys(told.servers);
     const send = (request) => this.send(request);
-    const follow = (isOn) => (this.follows = isOn);
+    const follow = controlSwitch("follow", "Show the newest seconds in the viewer, as they come", () => (this.followed = null), { "data-live": "follow" });
+    const link = shareLinkRead();
+    this.follows = follow.querySelector("input");
+    this.follows.checked = link?.script == null && link?.scenario == null;
     const freeze = (seconds) => controlButton(domSeconds(seconds), () => this.freeze(seconds), { "data-freeze": seconds });
     this.cards = names.map((name) => liveCard(name, send));
     this.network = createLiveNetwork(names, send);
@@ -49,9 +56,7 @@ class LivePanel {
     this.story = domNode("p", { class: "dim", "data-live": "story", text: LIVE_STORY });
     this.lines = domNode("ol", { class: "live-lines", "aria-label": "What happens, the newest first", "data-live": "lines" });
     element.append(
-      domNode("div", { class: "bar is-spread" },
-        domNode("h2", { text: "A running cluster" }),
-        controlSwitch("follow", "Show the newest seconds in the viewer, as they come", follow, { "data-live": "follow" })),
+      domNode("div", { class: "bar is-spread" }, domNode("h2", { text: "A running cluster" }), follow),
       this.story,
       domNode("div", { class: "live-servers", "data-live": "servers" }, ...this.cards),
       livePropose(names, send),
@@ -61,6 +66,10 @@ class LivePanel {
       this.lines,
     );
     this.take(told);
+    // Following would take the picture away from somebody who steps back, or opens another run.
+    store.watch(({ run, at }) => {
+      if (this.followed !== null && (run?.payload !== this.shown || at < run.events.length)) this.follows.checked = false;
+    });
   }
 
   /** Do *work*, and say what it returns, if anything, or why it failed. */
@@ -70,11 +79,12 @@ class LivePanel {
   }
 
   async look() {
-    if (this.isAsking || this.element.hidden || document.hidden) return;
+    if (this.isAsking || document.hidden || (this.element.hidden && !this.follows.checked)) return;
     this.isAsking = true;
     await this.report(async () => {
       this.take(await this.actions.api.ask("live", { since: this.next }));
-      if (this.follows && (this.looks += 1) % LIVE_FOLLOW_LOOKS === 0) await this.follow();
+      this.looks += 1;
+      if (this.follows.checked && (this.followed === null || this.looks % LIVE_FOLLOW_LOOKS === 0)) await this.follow();
     });
     this.isAsking = false;
   }
@@ -99,10 +109,10 @@ class LivePanel {
     while (this.lines.childElementCount > LIVE_LINES_MAX) this.lines.lastElementChild.remove();
   }
 
-  /** Ask for the newest *seconds* as a run. */
-  stretch(seconds) {
-    const first = this.events.find(({ event }) => event.time >= this.events.at(-1).event.time - seconds);
-    return this.actions.api.ask("live/freeze", { since: first?.number ?? 0, until: this.next });
+  /** Ask for the *seconds* up to the event *last* as a run. */
+  stretch(seconds, last = this.events.at(-1)) {
+    const first = this.events.find(({ event }) => event.time >= last.event.time - seconds);
+    return this.actions.api.ask("live/freeze", { since: first?.number ?? 0, until: last ? last.number + 1 : this.next });
   }
 
   freeze(seconds) {
@@ -115,10 +125,14 @@ class LivePanel {
 
   /** Put the newest stretch in place of the one before: in one branch, which is shown to its end. */
   async follow() {
-    const { next } = this;
-    if (next === this.followed) return;
-    const run = await this.stretch(LIVE_FOLLOW_SECONDS);
-    this.followed = next;
+    // The diagram hides what an idle cluster does, so it would soon be empty. Stay at the last activity instead.
+    const activity = this.events.findLast(({ event }) => !LIVE_BACKGROUND.has(event.kind));
+    if (activity === undefined && this.followed !== null) return;
+    const last = this.events.findLast(({ event }) => !activity || event.time <= activity.event.time + LIVE_SETTLE_SECONDS);
+    if (last === undefined || last.number === this.followed) return;
+    const run = await this.stretch(LIVE_FOLLOW_SECONDS, last);
+    if (!this.follows.checked) return;
+    Object.assign(this, { followed: last.number, shown: run });
     const known = this.store.state.branches.findIndex((branch) => branch.name === LIVE_BRANCH);
     if (known < 0) this.actions.openRun(run, LIVE_BRANCH, { beside: true });
     else this.actions.replaceRun(known, run);
