@@ -19,6 +19,7 @@ class Mistake(NamedTuple):
 
 SAVE_VOTE = '        self.save("accepted", self.accepted)\n'
 SAVE_RAISED_PROMISE = 'self.save("promised", body["ballot"])'
+SET_TIMER = 'self.set_timer("retry", random.uniform(0.1, 0.3))'
 BROADCAST_VOTE = '        self.broadcast({**body, "type": "accepted"})\n'
 
 MISTAKES = {
@@ -37,9 +38,7 @@ MISTAKES = {
         2, 102, {"self.promises[sender] =": "self.promises[len(self.promises)] ="}
     ),
     "duplicated vote counted twice": Mistake(2, 35, {"if sender not in voters:": "if True:"}),
-    "no retransmission": Mistake(
-        2, 2, {'self.set_timer("retry", random.uniform(0.1, 0.3))': "pass"}
-    ),
+    "no retransmission": Mistake(2, 2, {SET_TIMER: "pass"}),
     "restart forgets the promise": Mistake(3, 464, {'disk.get("promised", [0, ""])': '[0, ""]'}),
     "saved after the message left": Mistake(
         3, 5, {SAVE_VOTE + BROADCAST_VOTE: BROADCAST_VOTE + SAVE_VOTE}
@@ -100,5 +99,82 @@ MISTAKES = {
             )
         },
         "leader.py",
+    ),
+    "prepare not answered": Mistake(1, 1, {">= self.promised:": "<= self.promised:"}),
+    "prepare not sent to oneself": Mistake(
+        3,
+        3,
+        {
+            'self.broadcast({"type": "prepare",': (
+                'for to in sorted({*self.nodes} - {self.name}): self.send(to, {"type": "prepare",'
+            )
+        },
+    ),
+    "promise sent to oneself": Mistake(1, 1, {"self.send(sender,": "self.send(self.name,"}),
+    "accept never sent": Mistake(1, 1, {"== self.majority": "> self.majority"}),
+    "accept not answered": Mistake(1, 1, {"< self.promised:": "<= self.promised:"}),
+    "vote sent only to the proposer": Mistake(
+        1, 2, {"self.broadcast({**body,": "self.send(sender, {**body,", SET_TIMER: "pass"}
+    ),
+    "vote carries another value": Mistake(
+        1, 2, {'"type": "accepted"}': '"type": "accepted", "value": self.value or body["value"]}'}
+    ),
+    "waits for every vote": Mistake(3, 2, {"len(voters) >= self.majority": "len(voters) == 3"}),
+    "timer does nothing": Mistake(
+        2, 2, {"str) -> None:\n        self.begin_round()": "str): pass"}
+    ),
+    "timer too short": Mistake(2, 1, {"uniform(0.1, 0.3)": "uniform(0.001, 0.002)"}),
+    "timer too long": Mistake(2, 2, {"uniform(0.1, 0.3)": "uniform(100, 300)"}),
+    "round never rises": Mistake(2, 4, {"max(self.round, self.promised[0]) + 1": "1"}),
+    "first vote kept": Mistake(
+        2,
+        37,
+        {'[body["ballot"], body["value"]]': 'self.accepted or [body["ballot"], body["value"]]'},
+    ),
+    "vote reported under the promised ballot": Mistake(
+        2,
+        26,
+        {'"last": self.accepted': '"last": self.accepted and [self.promised, self.accepted[1]]'},
+    ),
+    "value dropped after losing its slot": Mistake(
+        4, 1, {"self.waiting.remove(entry)": "pass\n        del self.waiting[:1]"}, "store.py"
+    ),
+    "slots share their state": Mistake(
+        4, 1, {"setdefault(str(slot),": 'setdefault("1",'}, "store.py"
+    ),
+    "slot reported off by one": Mistake(4, 1, {"decided(slot,": "decided(slot + 1,"}, "store.py"),
+    "own entry announced": Mistake(
+        4, 2, {'"entry": body["entry"]}': '"entry": [*self.waiting, body["entry"]][0]}'}, "store.py"
+    ),
+    "announced on the first vote": Mistake(
+        5, 16, {"len(voters) == self.majority": "len(voters) == 1"}, "store.py"
+    ),
+    "unknown slots skipped": Mistake(
+        5,
+        7,
+        {"if self.slot in": 'self.slot = max(self.slot, body["slot"])\n        if self.slot in'},
+        "store.py",
+    ),
+    "client never answered": Mistake(5, 1, {'self.reply(entry["client"],': "(0,"}, "store.py"),
+    "msg_id taken for unique": Mistake(
+        5, 1, {'(entry["client"], entry["msg_id"])': 'entry["msg_id"]'}, "store.py"
+    ),
+    "zero taken for missing": Mistake(
+        5, 1, {"key not in self.values": "self.values.get(key, 0) == 0"}, "store.py"
+    ),
+    "write never stored": Mistake(
+        5, 1, {"        self.values[key] = entry": "        _ = entry"}, "store.py"
+    ),
+    "write never overwrites": Mistake(
+        5,
+        2,
+        {"self.values[key] =": 'if kind == "cas" or key not in self.values: self.values[key] ='},
+        "store.py",
+    ),
+    "leader ignores the reported votes": Mistake(
+        6, 5, {"highest.get(slot, NOOP)": "NOOP"}, "leader.py"
+    ),
+    "forwarded request never retried": Mistake(
+        6, 5, {"if len(self.waiting) == 1:": "if not self.promised[1]:"}, "leader.py"
     ),
 }

@@ -11,5 +11,5 @@ Reading order:
 - Workloads and their checks: scheduler, workload, consensus, key_value, anomaly.
 - Faults: nemesis, leader_nemesis, late_accept (one scripted run).
 - Tests: run, shrink (minimizes a failing run), campaign (a series of runs).
-- Explaining a failure: run_diagram, causes.
+- Drawing a failure: run_diagram.
 """

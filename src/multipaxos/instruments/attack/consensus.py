@@ -25,6 +25,7 @@ from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.network import NONE
 
+CLIENT = "c1"
 VALUES = ("x", "y", "z", "u", "v", "w")
 EMPTY_VALUE_CHANCE = 0.2
 """The empty string is a valid value, but a careless ``if value`` treats it as missing."""
@@ -58,8 +59,7 @@ class ConsensusWorkload(Workload):
         names = chain(self._values, fallback_values)
         value = next(name for name in names if canonical_json(name) not in self.proposed)
         body = {"type": "propose", "msg_id": len(self.proposed) + 1, "value": value}
-        client = "c1"
-        return ScheduleStep(Action.REQUEST, node, "propose", client, body=body)
+        return ScheduleStep(Action.REQUEST, node, "propose", CLIENT, body=body)
 
     @override
     def admit_request(self, request: Message) -> bool:
@@ -122,10 +122,12 @@ class ConsensusWorkload(Workload):
         if self.first_unmatched_reply:
             # The node sent its report to a client. "attack" is the harness's address.
             hint = f' A report goes to "attack", unlike {format_json(self.first_unmatched_reply)}.'
+        value = self._pending_proposals(node)[0]
         raise Violation(
             PROGRESS,
-            f"{node} was asked to propose {format_json(self._pending_proposals(node)[0])}. After "
+            f"{node} was asked to propose {format_json(value)}. After "
             f"{self._describe_timeout(scheduler)}, {self._describe_missing_decision(node)}.{hint}",
+            request=Message(CLIENT, node, {"type": "propose", "value": value}),
         )
 
     def _describe_missing_decision(self, node: str) -> str:

@@ -256,6 +256,7 @@ class KeyValueWorkload(Workload):
             f"{client} asked every node that is up for a {attempts[0].description}. After "
             f"{self._describe_timeout(scheduler)}, none has served it.{last_reply_text}",
             since=report_since,
+            request=Message(client, nodes[0], attempts[0].request),
         )
 
 

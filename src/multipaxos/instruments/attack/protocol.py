@@ -54,7 +54,8 @@ class Violation(Exception):  # noqa: N818 - the name already denotes an error
     A program broke a *rule*; the *explanation* says how.
 
     *log* holds its last lines of standard error, if they may help. The report omits the events
-    before the time *since*, and those after the non-linearizable *reply*.
+    before the time *since*, and those after the non-linearizable *reply*. If progress stopped,
+    *request* is the one that was not served.
     """
 
     rule: str
@@ -62,6 +63,7 @@ class Violation(Exception):  # noqa: N818 - the name already denotes an error
     log: Sequence[str] = ()
     since: float = 0.0
     reply: Body | None = None
+    request: "Message | None" = None
 
     def __post_init__(self) -> None:
         super().__init__(f"{self.rule}: {self.explanation}")

@@ -8,7 +8,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from multipaxos.instruments.attack.process import Program
-from multipaxos.instruments.attack.protocol import PROGRESS, SPEED
+from multipaxos.instruments.attack.protocol import PROGRESS, SPEED, Body
 from multipaxos.instruments.attack.run import AttackRun, replay
 from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
 from multipaxos.instruments.simulation.delta_debugging import minimize
@@ -95,13 +95,16 @@ class _Shrinker:
                 self._leave_out_causes(action)
             minimize(self.steps, self._adopt_if_still_failing)
             self._remove_mid_event_crashes()
+        if self.run.setup.workload == "lin-kv":
+            self._remove_coincidences()
         return self.run
 
     def _adopt_if_still_failing(
         self, steps: Sequence[ScheduleStep], setup: Setup | None = None
     ) -> bool:
-        if self.is_exhausted:
-            return False
+        return not self.is_exhausted and self._try(steps, setup)
+
+    def _try(self, steps: Sequence[ScheduleStep], setup: Setup | None = None) -> bool:
         starts = self._program.starts
         run = replay(
             self._program, setup or self.run.setup, steps, checks_liveness=self._checks_liveness
@@ -138,6 +141,21 @@ class _Shrinker:
                 whole_step = replace(step, cut=None)
                 steps = [whole_step if other == step else other for other in self.steps]
                 self._adopt_if_still_failing(steps)
+
+    def _remove_coincidences(self) -> None:
+        """Keep the value 0, or one msg_id at two clients, only if the failure needs it."""
+        msg_ids: dict[tuple[str, int], int] = {}
+
+        def with_unique_id(client: str, body: Body) -> Body:
+            return body | {"msg_id": msg_ids.setdefault((client, body["msg_id"]), len(msg_ids) + 1)}
+
+        def without_zero(_: str, body: Body) -> Body:
+            return body | {name: body[name] + 1 for name in ("value", "from", "to") if name in body}
+
+        for edit in (with_unique_id, without_zero):
+            self._try(
+                [replace(s, body=edit(s.sender, s.body)) if s.body else s for s in self.steps]
+            )
 
     def _try_fewer_nodes(self) -> None:
         """Try each subset of the nodes, renumbered without gaps."""

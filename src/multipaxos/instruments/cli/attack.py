@@ -38,7 +38,6 @@ from multipaxos.instruments.attack.campaign import (
     replay_saved_failure,
     run_campaign,
 )
-from multipaxos.instruments.attack.causes import likely_cause
 from multipaxos.instruments.attack.key_value import KV_REQUEST_FIELDS
 from multipaxos.instruments.attack.process import CannotStartError, Program
 from multipaxos.instruments.attack.protocol import (
@@ -58,7 +57,7 @@ from multipaxos.instruments.cli.options import (
     check_safe_to_overwrite,
     port_option,
 )
-from multipaxos.instruments.course.hints import common_causes
+from multipaxos.instruments.course.hints import hint_for
 from multipaxos.instruments.course.milestones import MILESTONES
 from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.trace import printable
@@ -216,17 +215,7 @@ def _attack(program: Program, options: dict[str, Any]) -> tuple[AttackRun, int]:
         console.print(textwrap.fill(WRONG_WORKLOAD_HINT, WIDTH))
     if run.steps:
         _save_failure(program, outcome)
-    if options["milestone"] is not None and likely_cause(run) is None:
-        _print_common_causes(console, options["milestone"], run)
     return run, EXIT_FAILED
-
-
-def _print_common_causes(console: Console, milestone: int, run: AttackRun) -> None:
-    assert run.violation is not None
-    if causes := common_causes(milestone, run.violation.rule):
-        console.print(f"\nIn milestone {milestone}, the most common causes of this are:")
-        for cause in causes:
-            console.print(textwrap.fill(cause, WIDTH, initial_indent="- ", subsequent_indent="  "))
 
 
 def _may_be_for_another_workload(run: AttackRun) -> bool:
@@ -346,8 +335,8 @@ def print_failure(console: Console, run: AttackRun) -> None:
         is_quotation = line.startswith(" ")
         wrapped = line if is_quotation else textwrap.fill(line, width)
         console.print(wrapped, style=f"bold {RED}")
-    if cause := likely_cause(run):
-        console.print("\n" + textwrap.fill(f"Likely cause: {cause}", width))
+    if hint := hint_for(run):
+        console.print("\n" + textwrap.fill(hint, width))
     actions = (event.step.action for event in run.events if event.step)
     if not run.is_lockstep and Action.REPEAT in actions:
         console.print("Some messages arrived twice, which Maelstrom never does; see --faults.")
