@@ -192,14 +192,15 @@ def test_a_link_to_a_scenario_shows_it_until_follow_is_ticked(cluster_page: Page
     assert cluster_page.title.endswith("of the running cluster")
 
 
-def test_a_small_laptop_shows_the_cards_and_the_form_without_scrolling(cluster_page: Page) -> None:
+@pytest.mark.parametrize("height", [624, 768], ids=["window", "full screen"])
+def test_a_small_laptop_shows_the_cards_and_the_form(cluster_page: Page, height: int) -> None:
     out_of_sight = """
         const panel = document.querySelector("#panel-live").getBoundingClientRect();
         return [...document.querySelectorAll(".live-card, .live-row button[type=submit]")]
           .filter((part) => part.getBoundingClientRect().bottom > panel.bottom).length;
     """
 
-    cluster_page.resize(1366, 624)  # What a browser leaves of 768 pixels.
+    cluster_page.resize(1366, height)
     count = cluster_page.run_js(out_of_sight)
     cluster_page.resize()
 
