@@ -1,6 +1,7 @@
 """Follows a request that was never served, from its arrival to the step at which it stopped."""
 
 from itertools import count, pairwise
+from operator import attrgetter
 
 from multipaxos.instruments.attack.protocol import Message
 from multipaxos.instruments.attack.steps import Action
@@ -32,6 +33,9 @@ RETRY_SECONDS_MAX = 3.0
 
 DUEL_ROUNDS = 10
 """How many of a proposer's last rounds show whether it duels, and whether it waits at random."""
+
+_ballot = attrgetter("ballot")
+_index = attrgetter("index")
 
 
 def explain_stall(run: Transcript, request: Message | None) -> str | None:
@@ -104,10 +108,9 @@ class _Stall:
             return self._explain_missing_accept(prepare, arrived) if kind == "promise" else None
         got = f"{listener} got {kind} for {run.name_round(request)} from {_senders(arrived)}"
         receivers = {sent.message.dest for sent in requests}
-        if len(receivers - run.down) < run.majority:
-            down = (
-                f", and {names(receivers & run.down)} stayed down" if receivers & run.down else ""
-            )
+        if receivers - run.down <= {answer.sender for answer in arrived}:
+            missing = receivers & run.down
+            down = f", and {names(missing)} stayed down" if missing else ""
             return cause(
                 f"{request.sender} sent {request} only to {names(receivers)}{down}. {got}, which "
                 "is no majority. Every server must get it, including the proposer itself."
@@ -125,11 +128,14 @@ class _Stall:
             return hint
         rivals = [rival for sent in unanswered for rival in self._rivals(sent)]
         rival = max(rivals, key=_ballot, default=None)
-        last = max(
-            (s for sent in requests for s in sent.arrivals), key=_index, default=request.step
+        is_lost = any(
+            not s.arrivals and s.message.dest not in run.down for s in requests + addressed
         )
-        restarted = self._explain_restarted_round(prepare, f"{got}.", before=last)
-        return restarted or self._explain_retries(prepare, got, rival)
+        facts = f"{got}. Some messages of that round were lost." if is_lost else f"{got}."
+        arrivals = [step for sent in requests for step in sent.arrivals]
+        last = max(arrivals, key=_index, default=request.step)
+        restarted = self._explain_restarted_round(prepare, facts, before=last)
+        return restarted or self._explain_retries(prepare, facts, rival)
 
     def _explain_missing_accept(self, prepare: Sent, promises: list[Sent]) -> str | None:
         proposer = prepare.sender
@@ -147,7 +153,7 @@ class _Stall:
             if sent.kind in ANSWERS and sent.slot == prepare.slot and sent.ballot > prepare.ballot
         ]
         if higher:  # It may give up a round that is outbid.
-            return self._explain_retries(prepare, fact.rstrip("."), max(higher, key=_ballot))
+            return self._explain_retries(prepare, fact, max(higher, key=_ballot))
         needed = f"{self.run.majority} of {self.run.setup.nodes}"
         return cause(f"{fact} A proposer must send accept once {needed} servers have promised.")
 
@@ -207,15 +213,12 @@ class _Stall:
             "answer, and never got it."
         )
 
-    def _explain_retries(self, prepare: Sent, got: str, rival: Sent | None) -> str | None:
+    def _explain_retries(self, prepare: Sent, facts: str, rival: Sent | None) -> str | None:
         """Explain why no later round made up for one that was outbid by *rival*, or was lost."""
         proposer = prepare.sender
         rounds = [p for p in self._rounds_of(proposer) if p.step.restarts == prepare.step.restarts]
-        facts = f"{got}."
         if rival:
             facts += f" {rival.sender} had sent the higher {self.run.name_round(rival)}."
-        elif prepare.step.at <= self.run.fault_free_at:
-            facts += " The other messages of that round were lost."
         if prepare.step.at < self.end - RETRY_SECONDS_MAX:
             if self.run.setup.loses_messages:
                 return cause(f"{facts} {self._describe_timers(prepare.step)}")
@@ -223,7 +226,9 @@ class _Stall:
             highest = max(self.run.sent("prepare"), key=_ballot)
             return self._follow(highest) if highest.ballot > prepare.ballot else seen(facts)
         recent = rounds[-DUEL_ROUNDS:]
-        if len(recent) > 1 and all(p.ballot == prepare.ballot for p in recent):
+        if len(recent) > 1 and all(
+            (p.slot, p.ballot) == (prepare.slot, prepare.ballot) for p in recent
+        ):
             return cause(
                 f"{facts} {proposer} sent prepare with the same ballot again and again. Each "
                 "round needs a ballot above any that the server has used or promised."
@@ -357,11 +362,3 @@ def _name(request: Message) -> str:
 
 def _senders(messages: list[Sent]) -> str:
     return names(sent.sender for sent in messages)
-
-
-def _ballot(sent: Sent) -> tuple[object]:
-    return (sent.ballot,)
-
-
-def _index(step: Step) -> int:
-    return step.index
