@@ -1,8 +1,7 @@
 """
 Composes a server's class from strategies, given by name, and validates users' own strategies.
 
-A strategy is a mixin that adds one feature, such as master leases or batching, by overriding hooks
-of :class:`BaseReplicatedValue`. The outermost strategy comes first in the method resolution order.
+The outermost strategy comes first in the method resolution order.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence

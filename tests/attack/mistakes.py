@@ -1,8 +1,7 @@
 """
 Classic Paxos bugs, each as a text edit of a correct program in ``solutions/``.
 
-``multipaxos attack`` tests students' programs in a series of seeded runs with faults. It must find
-each bug at the given milestone (assignment) of the course.
+``multipaxos attack`` must find each bug at the given milestone of the course.
 """
 
 from typing import NamedTuple

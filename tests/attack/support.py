@@ -1,10 +1,4 @@
-"""
-Builds programs for the tests of ``multipaxos attack``, and runs it on them.
-
-That command tests a student's consensus program under faults, as Maelstrom does. A milestone is one
-assignment of the course, and a campaign is a series of runs. In lockstep mode, nodes handle one
-event at a time in virtual time. With *shrinks*, a failing run is reduced to fewer steps.
-"""
+"""Builds programs for the tests of ``multipaxos attack``, and runs it on them."""
 
 import shutil
 import sys

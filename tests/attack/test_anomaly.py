@@ -1,9 +1,8 @@
 """
-Tests how ``multipaxos attack``, a Maelstrom-like tester, explains linearizability violations.
+Tests how ``multipaxos attack`` explains linearizability violations.
 
-The histories are of Maelstrom's key-value workload, lin-kv. Its error codes are 0 (timeout), 10
-(not supported), 11 (unavailable), 12 (malformed), 13 (crash), 20 (no such key) and 22 (precondition
-failed).
+Maelstrom's error codes are 0 (timeout), 10 (not supported), 11 (unavailable), 12 (malformed), 13
+(crash), 20 (no such key) and 22 (precondition failed).
 """
 
 import math

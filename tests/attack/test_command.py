@@ -1,9 +1,4 @@
-"""
-Tests the command line of ``multipaxos attack``, which tests a consensus program under faults.
-
-A program runs either in lockstep (one event at a time, in virtual time) or in real time, as under
-Maelstrom. A milestone is one assignment of the course, with a fixed workload and faults.
-"""
+"""Tests the command line of ``multipaxos attack``."""
 
 from pathlib import Path
 

@@ -1,10 +1,4 @@
-"""
-Tests ``multipaxos course``, which writes starter code for students and grades their servers.
-
-A starter is a skeleton ``server.py`` and a library, ``node.py``. Grading reads an export from a
-learning platform such as Canvas (``--layout`` selects its file naming scheme), or with ``--one`` a
-single submission. For each milestone (assignment), ``run_attack`` tests a server under faults.
-"""
+"""Tests ``multipaxos course``, which writes starter code for students and grades their servers."""
 
 import csv
 import json

@@ -1,9 +1,8 @@
 """
 Tests the nemesis of ``multipaxos attack`` that targets the leader, on Raft with injected bugs.
 
-That command tests a consensus program under faults, as Maelstrom does. This nemesis normally runs
-in real time. Here it runs in lockstep (one event at a time, in virtual time), so that the results
-are reproducible.
+This nemesis normally runs in real time. Here it runs in lockstep, so that the results are
+reproducible.
 """
 
 from pathlib import Path

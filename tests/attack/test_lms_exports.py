@@ -1,9 +1,7 @@
 """
 Tests how the grader assigns the files in a learning platform's export to students.
 
-A layout is the file naming scheme of Moodle, Canvas, Blackboard, Gradescope or a teacher. Every
-file must be accounted for, and an ambiguity must be reported instead of guessed. The starter is the
-skeleton code that students are given.
+Every file must be accounted for, and an ambiguity must be reported instead of guessed.
 """
 
 import io

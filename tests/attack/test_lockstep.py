@@ -1,11 +1,4 @@
-"""
-Tests ``multipaxos attack`` in lockstep: correct programs pass, bugs are found, failures replay.
-
-That command tests a student's consensus program under faults. In lockstep, nodes handle one event
-at a time in virtual time, so a seed determines the run. A milestone is one assignment of the
-course, and ``patience_seconds`` is how long a run waits for progress. Messages, error codes and
-"lin-kv" (a linearizable key-value store) follow Jepsen's Maelstrom.
-"""
+"""Tests of lockstep: correct programs pass, bugs are found, and failures replay."""
 
 import re
 import shutil

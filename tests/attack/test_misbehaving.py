@@ -1,11 +1,4 @@
-"""
-Tests that ``multipaxos attack`` explains a program's protocol errors, and limits its resources.
-
-That command tests a student's consensus program under faults. Nodes exchange JSON lines as in
-Maelstrom. In lockstep mode, a node ends each event with a ``done`` message, and a ``reusable`` node
-keeps its process across restarts. The number passed to ``run_attack`` is the milestone (assignment)
-of the course. A starter is the skeleton program that students are given.
-"""
+"""``multipaxos attack`` explains a program's protocol errors, and limits its resources."""
 
 import subprocess
 import sys

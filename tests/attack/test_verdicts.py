@@ -1,9 +1,7 @@
 """
 Checks each claim in a failure report against the history, with an independent checker.
 
-The reports come from ``multipaxos attack``, which tests a consensus program under faults. Error
-codes are Maelstrom's: 0 is a timeout, 11 is unavailable, and 22 is a failed compare-and-set.
-``MISTAKES`` are known bugs, each with the milestone (course assignment) and the run that find it.
+Error codes are Maelstrom's: 0 is a timeout, 11 is unavailable, and 22 is a failed compare-and-set.
 """
 
 import math

@@ -1,7 +1,6 @@
 """
-Tests the browser UI (``--lab``) of ``multipaxos attack``, a fault injector for consensus programs.
+Tests the browser UI (``--lab``) of ``multipaxos attack``.
 
-The user can step through a failing run, and fork it: change a step, and continue from there.
 The program under test is a wrong solution to the first assignment (milestone) of our Paxos course.
 """
 

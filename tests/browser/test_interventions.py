@@ -1,8 +1,5 @@
 """
-Browser tests of changing, comparing and exporting runs in the lab, the Paxos visualizer.
-
-A run is a simulated execution of a scenario script. An intervention, such as dropping a message,
-forks the run into a new branch. Strategies are optional protocol features.
+Browser tests of changing, comparing and exporting runs in the lab.
 
 In selectors, ``#spacetime`` is the space-time diagram, ``#ring`` shows the servers in a circle, a
 wall is a partition, and a lamp shows whether an invariant holds: I1 is agreement, I3 that promises

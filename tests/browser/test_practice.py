@@ -1,8 +1,7 @@
 """
-Browser tests of the coding exercises in the lab, the web application that visualizes Paxos.
+Browser tests of the coding exercises in the lab.
 
-A student writes one Paxos function in an editor. The lab checks it, and draws a counterexample if
-it is wrong. Internal invariant numbers, such as I1, must not be shown to the student.
+Internal invariant numbers, such as I1, must not be shown to the student.
 """
 
 import re

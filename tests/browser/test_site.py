@@ -1,11 +1,4 @@
-"""
-Browser tests of the exported static site, where Pyodide replaces the lab's server.
-
-The lab is the web application that simulates and draws Paxos runs from scenario scripts. The story
-is its illustrated tutorial, whose frames have names such as ``3.5``. A move is a reader's action in
-a frame, which the API call ``touch`` applies. To fork a run is to continue it differently from some
-event. In scripts, "own-value" names an injected bug, and "rough" a level of random faults.
-"""
+"""Browser tests of the exported static site, where Pyodide replaces the lab's server."""
 
 import json
 from collections.abc import Iterator

@@ -1,8 +1,6 @@
 """
-Browser tests of the story, an illustrated Paxos tutorial in which servers sell a ticket.
+Browser tests of the story.
 
-The story consists of frames, named by chapter and position, such as ``3.5``. The reader can answer
-questions, make moves such as crashing a server, and open a frame in the lab (the full simulator).
 In selectors, ``.words`` is the caption, ``.said`` is the feedback line, a star marks a chosen
 value, and ``data-hand`` marks the buttons that control the playback of moves.
 """

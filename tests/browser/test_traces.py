@@ -1,9 +1,7 @@
 """
-Browser tests of how the lab, our web viewer for Paxos runs, shows servers' trace files.
+Browser tests of how the lab shows servers' trace files.
 
-A trace is one server's event log. On the page, the ring shows the servers in a circle, the
-space-time diagram shows their messages, and an indicator ("lamp") shows whether an invariant holds
-(I1 is agreement). The key "2" opens the panel that starts another run.
+The key "2" opens the panel that starts another run.
 """
 
 import json

@@ -1,9 +1,5 @@
 """
-Browser tests of the lab, our web page for stepping through a simulated Paxos run.
-
-A script describes the run, with commands such as ``propose A x`` and ``deliver all``. A scenario is
-a built-in script. "2.A" is proposal number 2 of server A. A server is "expected" if it has been
-added to the cluster but does not vote yet.
+Browser tests of the lab.
 
 The page draws a ring of cards, one per server, and a space-time diagram (CSS prefix ``st-``). In
 CSS names, a wall is a partition, a wire is a message's path, a pill is a banner, and "aside" marks

@@ -1,8 +1,4 @@
-"""
-Loads the example from its source, unchanged, with an injected bug, or with an added mixin.
-
-The example is the small multi-Paxos server in example/, written for learners.
-"""
+"""Loads the example from its source, unchanged, with an injected bug, or with an added mixin."""
 
 import sys
 from functools import cache

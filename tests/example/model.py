@@ -1,10 +1,6 @@
 """
 The example's servers as input for the model checker, which tries every order of events.
 
-The example is the small multi-Paxos server in example/, written for learners. Its timer "drive"
-starts or retries a round, and "bid" asks for mastership. A Sync reports a server's position in the
-chain, and a CatchUp brings a lagging server up to date.
-
 A message that was sent can be delivered at any time, again, or never. A timer that is set can fire
 at any time, so no result depends on clocks.
 """

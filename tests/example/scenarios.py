@@ -1,10 +1,6 @@
 """
 Hand-written runs of the example in a simulated cluster. test_protocol.py runs each as a test.
 
-The example is the small multi-Paxos server in example/, written for learners. A Sync is its
-periodic position report. A bid is a proposal to become or remain master. Proposal number 1 is
-reserved for the master.
-
 "Defect N" is a bug of the original implementation that this project derives from: see
 tests/defects. Defects 7 to 9, 11, 12, 21 and 22 concern the network layer, and are in
 tests/live/test_example.py. Defect 23 lists the example's limits.

@@ -1,9 +1,7 @@
 """
 Tests of the example's README, and of ``multipaxos example``, which writes or checks a copy.
 
-The example is the small multi-Paxos server in example/, written for learners. With ``--check``, the
-command simulates a learner's modified copy under random faults. tests/live runs the README's shell
-sessions. The subfolder store/ is a second tutorial, on a key-value store, with its own README.
+tests/live runs the README's shell sessions.
 """
 
 import ast

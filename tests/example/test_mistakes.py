@@ -1,10 +1,7 @@
 """
 Mutation tests: ``multipaxos example --check`` finds each bug that is injected into the example.
 
-The example is the small multi-Paxos server in example/, written for learners. The check simulates
-it under random faults, and names the rule that it breaks, such as "save-first" (see spec/rules.py).
-In the example's source, *wish* is a proposer's own value, a bid is a proposal to become master, and
-proposal number 1 is reserved for the master.
+The check must name the rule that the bug breaks: see spec/rules.py.
 """
 
 import re

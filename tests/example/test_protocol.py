@@ -1,9 +1,4 @@
-"""
-Tests the example under random faults, with the model checker, and in hand-written scenarios.
-
-The example is the small multi-Paxos server in example/, written for students. A result's *missing*
-lists the expected situations that no run reached.
-"""
+"""Tests the example under random faults, with the model checker, and in hand-written scenarios."""
 
 import pytest
 from tests.example.loading import load_example

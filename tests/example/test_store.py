@@ -1,9 +1,7 @@
 """
 Tests of example/store, a tutorial that builds a key-value store on a small multi-Paxos server.
 
-Step 1 adds commands, step 2 deduplicates retries by request ids such as "ann/1" (client and
-sequence number), and step 3 makes reads linearizable. UNTOLD stands for a result that was not
-recorded. tests/live runs the tutorial's shell sessions.
+tests/live runs the tutorial's shell sessions.
 """
 
 import subprocess

@@ -1,9 +1,7 @@
 """
 ``multipaxos example --check`` rejects learners' wrong mixins, and accepts their correct changes.
 
-The example is the small multi-Paxos server in example/, written for learners. The check simulates
-it under random faults, and names the rule that it breaks, such as "highest-wins" (see
-spec/rules.py). ``paxos.wish`` is a proposer's own value.
+The check must name the rule that a mixin breaks: see spec/rules.py.
 """
 
 from pathlib import Path

@@ -1,10 +1,4 @@
-"""
-``multipaxos ready``, the readiness probe that lets a rolling update continue.
-
-Each replica of an application calls ``join`` with the same peer list. The listed replicas (voters)
-run a server; the others are only clients. In the output, a server "hears" the peers that it
-receives messages from, "founded" means bootstrapped, and "no memory" means no saved state.
-"""
+"""``multipaxos ready``, the readiness probe that lets a rolling update continue."""
 
 import json
 from itertools import count

@@ -1,4 +1,4 @@
-"""A small fake of the lab's web page (the Paxos visualizer), and an HTML parser for tests."""
+"""A small fake of the lab's web page, and an HTML parser for tests."""
 
 from html.parser import HTMLParser
 

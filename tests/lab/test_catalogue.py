@@ -1,9 +1,4 @@
-"""
-Tests of the catalogue: the options offered by the lab, the web page that visualizes Paxos.
-
-The options are strategies (protocol mixins), deliberate bugs, and fault levels. ``run_script`` runs
-a simulator script, and its result's ``stage`` is the simulated cluster.
-"""
+"""Tests of the catalogue: the options offered by the lab."""
 
 import json
 

@@ -1,8 +1,4 @@
-"""
-The lab, the web page that visualizes simulator runs, shows a vote before its consequences.
-
-Invariant I1 is Agreement: at most one value is chosen for each link.
-"""
+"""The lab shows a vote before its consequences."""
 
 from multipaxos.instruments.lab.run_json import script_run_to_json
 from multipaxos.instruments.lab.script_runner import run_script

@@ -1,10 +1,4 @@
-"""
-Tests of the programming exercises in the lab, the web page that visualizes Paxos.
-
-A student's solution is checked in the same process or in a sandboxed subprocess. The verdict has a
-message ("said"), and may have a counterexample run. To fork a run is to continue it differently
-from one of its events. "I1 Agreement" is the invariant that only one value is chosen.
-"""
+"""Tests of the programming exercises in the lab."""
 
 from pathlib import Path
 

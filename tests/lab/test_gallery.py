@@ -1,10 +1,4 @@
-"""
-Tests of the gallery: the annotated simulator scripts that the Paxos visualizer offers.
-
-A scenario's opening comments give its title, an explanation (``why``), what to watch for
-(``look``), and a question with its answer. Later comments are captions, and ``expect`` commands are
-assertions.
-"""
+"""Tests of the gallery: the annotated simulator scripts that the lab offers."""
 
 import pytest
 

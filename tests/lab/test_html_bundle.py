@@ -1,8 +1,7 @@
 """
 Tests of exporting a simulator run as one self-contained HTML file.
 
-The file bundles the JavaScript modules and styles of the lab, the web page that visualizes Paxos.
-It must fetch nothing, and execute only its own script. Most tests bundle small fake files.
+The file must fetch nothing, and execute only its own script. Most tests bundle small fake files.
 """
 
 import json

@@ -1,8 +1,8 @@
 """
-The lab, our Paxos visualizer, draws a master's lease for as long as its holder believes it valid.
+The lab draws a master's lease for as long as its holder believes it valid.
 
-A correct master counts its lease from its bid, the request to become master. Scenario 14b has a
-deliberate bug: the master counts from when it learns that it has won.
+A correct master counts its lease from its bid. Scenario 14b has a deliberate bug: the master counts
+from when it learns that it has won.
 """
 
 from typing import Any

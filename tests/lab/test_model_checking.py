@@ -1,9 +1,4 @@
-"""
-The model checker in the lab (the Paxos visualizer) agrees with ``multipaxos explore``.
-
-Both search for a safety violation caused by a named, deliberate bug. A result has a summary message
-("said") and the counterexample ("run").
-"""
+"""The model checker in the lab agrees with ``multipaxos explore``."""
 
 import pytest
 from click.testing import CliRunner

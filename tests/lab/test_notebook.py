@@ -1,11 +1,4 @@
-"""
-Tests of ``Simulation``, which runs a simulated cluster and displays it in a Jupyter notebook.
-
-Its arguments become a simulator script. "rough" and "cruel" are fault levels. ``extra`` and
-``without`` add and remove strategies (protocol mixins), such as "thrifty" (send to a quorum only)
-and "brevity" (a distinguished learner). ``explained`` is the run as annotated JSON, and a script
-run's ``stage`` is its simulated cluster.
-"""
+"""Tests of ``Simulation``, which runs and displays a simulated cluster in a Jupyter notebook."""
 
 import json
 from collections.abc import Callable

@@ -1,11 +1,4 @@
-"""
-The lab (the Paxos visualizer) needs no Twisted or C extensions, so it can run in a browser.
-
-The programs below run simulator scripts, fork them (continue differently from an event), and
-explain them (annotate events with the protocol's rules). A run's ``stage`` is its simulated
-cluster. In the scripts, "rough" is a level of random faults. An explanation has a sentence ("said")
-and a reason ("why") for each event.
-"""
+"""The lab needs no Twisted or C extensions, so it can run in a browser."""
 
 import subprocess
 import sys

@@ -1,9 +1,4 @@
-"""
-Tests of exporting a simulator script as a pytest test, which fails if the run ever changes.
-
-The fixture ``scenario_files`` has the scripts of all built-in scenarios. The script command ``bug``
-injects a deliberate bug. In a trace, "!!! I1" marks a violation of invariant number 1.
-"""
+"""Tests of exporting a simulator script as a pytest test, which fails if the run ever changes."""
 
 from typing import Any
 

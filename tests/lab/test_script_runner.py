@@ -1,11 +1,4 @@
-"""
-Tests of running and forking simulator scripts in the lab, the web page that visualizes Paxos.
-
-A script has one command per line, which drives a simulated cluster (the run's ``stage``). Messages
-wait for ``deliver`` commands, unless delivery is ``automatic``. "calm" and "cruel" are fault
-levels. A fork replays a run's first events, and continues with other commands. In a run's JSON,
-"judged" lists the invariants that were checked.
-"""
+"""Tests of running and forking simulator scripts in the lab."""
 
 from itertools import count
 

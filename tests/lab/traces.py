@@ -1,4 +1,4 @@
-"""Converts the events of a simulator run into the traces (event logs) of real servers."""
+"""Converts the events of a simulator run into the traces of real servers."""
 
 import json
 from collections.abc import Sequence

@@ -1,9 +1,7 @@
 """
 Tests that the exercise checker accepts varied correct solutions, and rejects wrong ones.
 
-In an exercise, a student implements one rule of Paxos. An *attempt* is a sample solution from
-attempts.toml. The checker runs fixed test cases, and *attacks*: simulations with injected faults.
-In an assessment, ``right`` is the expected answer, and ``yours`` is the solution's.
+An *attempt* is a sample solution from attempts.toml.
 """
 
 import re

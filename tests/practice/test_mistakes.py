@@ -1,9 +1,4 @@
-"""
-Tests that errors in a student's code are reported in one sentence, with the line number.
-
-In an exercise, a student implements one rule of Paxos. A *skeleton* is the starter file, and
-``assessment.said`` is the checker's summary.
-"""
+"""Tests that errors in a student's code are reported in one sentence, with the line number."""
 
 from pathlib import Path
 

@@ -1,10 +1,4 @@
-"""
-Tests that each exercise accepts its model solution, and explains plausible mistakes.
-
-In an exercise, a student implements one rule of Paxos. For a wrong solution, the checker's
-assessment contains a hint, the consequence that a simulation has shown (``harm``), and a script
-that reproduces it on a simulated cluster (``stage``).
-"""
+"""Tests that each exercise accepts its model solution, and explains plausible mistakes."""
 
 import re
 from contextlib import redirect_stdout

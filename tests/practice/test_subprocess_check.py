@@ -1,9 +1,4 @@
-"""
-Tests of the sandboxed subprocess in which a student's untrusted solution is checked.
-
-In an exercise, a student implements one rule of Paxos. The check must always produce an assessment,
-whose field ``said`` is a one-sentence summary.
-"""
+"""Tests of the sandboxed subprocess in which a student's untrusted solution is checked."""
 
 import pytest
 

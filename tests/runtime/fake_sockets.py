@@ -1,8 +1,6 @@
 """
 A fake Twisted reactor without real sockets, and a harness that runs a ``PeerMessenger`` on it.
 
-The messenger carries messages between servers over UDP and TCP. A server's *position* is its chain
-id and the number of its next link (``instance``), and its ``birth`` is its incarnation id.
 ``Sync``, a position report, serves as the default message.
 """
 

@@ -2,9 +2,6 @@
 Peer messages that exceed the MTU but fit a UDP datagram need only one working transport.
 
 They go over TCP while the peer acknowledges them, and otherwise as fragmented datagrams.
-
-MessengerHarness is server A's peer transport on fake sockets, and ``last_attempt`` is its latest
-attempt to connect to B. ``accept_message(size)`` builds a Paxos Accept of about that many bytes.
 """
 
 import socket

@@ -1,13 +1,7 @@
 """
-The "forwarding" strategy (a mixin of the replica) sends a follower's requests to the master.
+The "forwarding" strategy sends a follower's requests to the master.
 
-If the master is unreachable, the "detours" strategy relays the requests ("updates") through peers,
-until the master answers a ``WhereAreYou`` probe with ``IAmAt``.
-
-A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
-outbox with the resulting effects. In the simulator, ``trusting()`` lists the lease holders. The
-founding is link 0, a birth is a server's incarnation id, a bid is a proposal to become or stay
-master, and ``paxos.wish`` is the value that a server wants to propose.
+If the master is unreachable, the "detours" strategy relays the requests through peers.
 """
 
 from dataclasses import replace

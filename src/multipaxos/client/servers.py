@@ -1,9 +1,4 @@
-"""
-Decides which server a client tries next, and how long the client waits for an answer.
-
-A forced recovery after quorum loss, or a restore from a backup, ends a chain (the replicated log)
-and begins a new one, its *successor*.
-"""
+"""Decides which server a client tries next, and how long the client waits for an answer."""
 
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence

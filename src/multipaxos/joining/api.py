@@ -1,9 +1,4 @@
-"""
-The public functions ``join``, ``join_async`` and ``redis_url``.
-
-With them, the replicas (instances) of an application run a cluster's servers in the background. The
-application uses the data through a client object, the *store*, or through a local Redis proxy.
-"""
+"""The public functions ``join``, ``join_async`` and ``redis_url``."""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,9 +1,8 @@
 """
 The temporary single-server cluster of a test run.
 
-An application calls ``multipaxos.join`` to start a server on its own host and get a client (a
-*store*). In the test run and its subprocesses, every such call connects to this cluster instead of
-the application's real cluster.
+In the test run and its subprocesses, every call of ``join`` connects to this cluster instead of the
+application's real cluster.
 
 ``MULTIPAXOS_CONFIG`` names this cluster too, for the commands.
 """

@@ -1,10 +1,9 @@
 """
 The check ``multipaxos ready``, which decides whether a rolling restart may stop the next voter.
 
-It runs in a replica (an application instance) that embeds a server with ``multipaxos.join()``. That
-server cannot answer the question alone. It may reach a majority only through the voter that is
-stopped next, and a server that has yet to be added is never notified of that. So all servers are
-probed.
+It runs in a replica that embeds a server with ``multipaxos.join()``. That server cannot answer the
+question alone. It may reach a majority only through the voter that is stopped next, and a server
+that has yet to be added is never notified of that. So all servers are probed.
 """
 
 import time

@@ -3,8 +3,7 @@ The part of our Redis proxy that assigns ids to clients' requests, and sends the
 
 A request id consists of a client id and a sequence number. The servers remember the last result for
 each client id, so that a retry is not applied twice. A client id is also called a *session*. A
-*call* is one request under one id, and may be sent to several servers in turn. Its outcome is
-``Chosen`` (executed), ``Refused`` (not executed) or ``Unknown``.
+*call* is one request under one id, and may be sent to several servers in turn.
 """
 
 from collections.abc import Callable

@@ -1,5 +1,5 @@
 """
-A strategy (a mixin of the replica) that forwards updates (client requests) to the leader.
+A strategy that forwards updates to the leader.
 
 The leader is the master or, while there is none, a designated proposer without a lease.
 """

@@ -1,4 +1,4 @@
-"""A fixture for testing how the browser UI explains a trace (a cluster's event log) to learners."""
+"""A fixture for testing how the browser UI explains a trace to learners."""
 
 from collections.abc import Callable
 

@@ -1,14 +1,4 @@
-"""
-The lab attributes an event that breaks a protocol rule to the injected bug, and shows its source.
-
-The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
-Explanation has a sentence in *said*, and a pair (id of a protocol rule, paragraph) in *why*.
-``plain()`` converts to JSON data.
-
-The scripts drive a simulated cluster, one command per line. A proposal id such as "2.A" is a number
-and its proposer. A bug's *culprit* is its faulty code. The rule "bound-choice" says that a proposer
-must adopt the highest reported value.
-"""
+"""The lab blames the injected bug for an event that breaks a rule, and shows the bug's source."""
 
 from collections.abc import Callable
 from pathlib import Path

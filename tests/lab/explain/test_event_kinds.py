@@ -1,13 +1,7 @@
 """
 The lab can explain every kind of trace event, message and timer.
 
-The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
-Explanation has a sentence in *said*, and a pair (id of a protocol rule, paragraph) in *why*.
-``plain()`` converts to JSON data.
-
-The samples only need to fit the trace's schema. In it, a Founding bootstraps a chain, a Charter
-holds the members and shared settings, *birth* is an incarnation id, and a "wires" event lists the
-blocked network paths. A proposal id such as "2.A" is a number and its proposer.
+The samples only need to fit the trace's schema.
 """
 
 import pytest

@@ -1,13 +1,4 @@
-"""
-The lab explains even a malicious trace in short, printable strings, and in linear time.
-
-The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
-Explanation has a sentence in *said*, and a pair (id of a protocol rule, paragraph) in *why*.
-``plain()`` converts to JSON data.
-
-The scripts drive a simulated cluster, one command per line. A "wires" event lists the blocked
-network paths. A proposal id such as "2.A" is a number and its proposer.
-"""
+"""The lab explains even a malicious trace in short, printable strings, and in linear time."""
 
 import gc
 from collections.abc import Callable

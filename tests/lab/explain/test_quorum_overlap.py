@@ -1,15 +1,4 @@
-"""
-How the lab explains the overlap between a proposal's quorum and earlier acceptances.
-
-The lab is a web page that replays a trace (a cluster's event log) for learners. The scripts drive a
-simulated cluster, one command per line. A proposal id such as "2.A" is a number and its proposer.
-Number 1 is reserved for the master.
-
-A proposal's *choice* is "free", or "bound" if it must adopt a reported value. *meets* is the
-highest lower proposal that any server accepted, *witness* lists the acceptors common to both, and
-*place* is an event index. *why* holds a pair (rule id, paragraph) for each event. ``plain()``
-converts to JSON data.
-"""
+"""How the lab explains the overlap between a proposal's quorum and earlier acceptances."""
 
 from collections.abc import Callable
 

@@ -1,13 +1,4 @@
-"""
-The lab explains each reason for which a server refuses a message.
-
-The lab is a web page that replays a trace (a cluster's event log) for students. For each event,
-*why* holds a pair (id of a protocol rule, paragraph).
-
-A proposal id such as "2.A" is a number and its proposer. Number 1 is reserved for the master. To
-found a chain is to bootstrap it, "memory" is saved state, a "life" is an incarnation, and a
-strategy is a server mixin.
-"""
+"""The lab explains each reason for which a server refuses a message."""
 
 import pytest
 

@@ -1,10 +1,4 @@
-"""
-Each protocol rule that the lab cites has a description and an excerpt of its implementation.
-
-The lab is a web page that replays a trace (a cluster's event log) for learners. A rule's *mark* is
-a string that its excerpt must contain. Injectable bugs are displayed like rules. ``plain()``
-converts to JSON data.
-"""
+"""Each protocol rule that the lab cites has a description and an excerpt of its implementation."""
 
 from pathlib import Path
 from pkgutil import resolve_name

@@ -1,11 +1,4 @@
-"""
-The lab explains every event of the bundled scenarios, which are scripted runs of a cluster.
-
-The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
-Explanation has a sentence in *said*, and a pair (id of a protocol rule, paragraph) in *why*.
-``plain()`` converts to JSON data. There, a message's "fate" says how it ended, and "again" marks a
-duplicate.
-"""
+"""The lab explains every event of the bundled scenarios, which are scripted runs of a cluster."""
 
 import json
 from pathlib import Path

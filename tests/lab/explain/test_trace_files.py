@@ -1,14 +1,4 @@
-"""
-The lab loads, merges and checks trace files, including incomplete and invalid files.
-
-The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
-Explanation's *why* holds a pair (id of a protocol rule, paragraph). A proposal's *choice* says
-whether the proposer was free to pick its value.
-
-The scripts drive a simulated cluster, one command per line. The injected bug "own-value" makes
-proposers ignore reported values. A proposal id such as "2.A" is a number and its proposer. "I4" and
-"I11" number the invariants.
-"""
+"""The lab loads, merges and checks trace files, including incomplete and invalid files."""
 
 from collections.abc import Callable
 from pathlib import Path

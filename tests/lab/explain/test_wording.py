@@ -1,15 +1,4 @@
-"""
-The exact wording in which the lab explains the classic situations of Paxos.
-
-The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
-Explanation has a sentence in *said*, and a pair (id of a protocol rule, paragraph) in *why*.
-``plain()`` converts to JSON data. A proposal's "meets" is the highest lower proposal that was
-accepted, and its "witness" lists the acceptors common to both.
-
-The scripts drive a simulated cluster, one command per line. A proposal id such as "2.A" is a number
-and its proposer. A bid is a proposal to become master, and a "wires" event changes the partition.
-Strategies are server mixins; "brevity" is the distinguished learner.
-"""
+"""The exact wording in which the lab explains the classic situations of Paxos."""
 
 from collections.abc import Callable
 from pathlib import Path

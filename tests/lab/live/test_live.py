@@ -1,10 +1,7 @@
 """
-Tests of ``LiveCluster``, which connects the lab (a web page that visualizes Paxos) to servers.
+Tests of ``LiveCluster``, which connects the lab to servers.
 
-It tails the servers' trace files, merges their events, and injects the faults that the page
-requests. ``freeze`` turns a range of events into a run that the page can replay. A "wires" event
-lists the blocked network paths, and a ``Charter`` holds the members and shared settings. The tests
-write the traces themselves, and fake the processes.
+The tests write the traces themselves, and fake the processes.
 """
 
 import json

@@ -1,5 +1,5 @@
 """
-Checks the generated captions of the story (the interactive Paxos tutorial) against its pictures.
+Checks the generated captions of the story against its pictures.
 
 When the reader makes a move, such as crashing a server, the reply has the scene before it ("since")
 and a list of transitions ("beats"), each with a scene and a caption ("words"). A scene has a card

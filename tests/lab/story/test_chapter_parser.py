@@ -1,11 +1,4 @@
-"""
-Tests of the parser for chapters of the story, the interactive Paxos tutorial.
-
-A chapter is Markdown. Each paragraph is the caption of a frame (one picture), and the simulator
-commands indented below it produce that picture. ``##`` asks a question, ``###`` offers an answer,
-and ``---`` starts a new simulator run. Frame "12.2b1" is the first frame of answer b to frame 2 of
-chapter 12.
-"""
+"""Tests of the parser for chapters of the story."""
 
 import pytest
 

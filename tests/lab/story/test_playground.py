@@ -1,11 +1,9 @@
 """
-Tests of the reader's moves in the story, the interactive Paxos tutorial about selling tickets.
+Tests of the reader's moves in the story.
 
-In any frame (one picture), the reader can make moves such as crashing a server. The simulator then
-continues the real protocol, and each step gets a caption. In the JSON, "words" is a caption,
-"beats" are the transitions, "since" is the scene before them, and "offers" are the possible moves.
-A scene has the messages in flight ("under_way"), the client requests ("orders") with their replies
-("told"), and each server's log ("list"). "3.B" is proposal number 3 of server B.
+In the JSON, "words" is a caption, "beats" are the transitions, "since" is the scene before them,
+and "offers" are the possible moves. A scene has the messages in flight ("under_way"), the client
+requests ("orders") with their replies ("told"), and each server's log ("list").
 """
 
 import re

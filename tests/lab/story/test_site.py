@@ -1,8 +1,7 @@
 """
 Tests of ``multipaxos lab --export``, which writes our Paxos visualizer as a static web site.
 
-The site has the story (the interactive Paxos tutorial), and a page for each simulator run. Readers
-can change the runs only if npm could fetch Pyodide, which runs Python in the browser.
+Readers can change the runs only if npm could fetch Pyodide, which runs Python in the browser.
 """
 
 import json

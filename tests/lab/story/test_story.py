@@ -1,9 +1,5 @@
 """
-Checks the content of the story, the interactive Paxos tutorial.
-
-A chapter is a series of frames: captioned pictures of a scripted simulator run, whose simulated
-cluster is its ``stage``. Frame "2.5" is the fifth of chapter 2, and "2.5a1" follows a wrong answer
-to its question.
+Checks the content of the story.
 
 In a frame's JSON, "words" is the caption, "beats" are the transitions with their scenes, "at" is
 the number of events so far, "place" is the position on its path and the path's length, and "trips"

@@ -1,11 +1,4 @@
-"""
-Tests of the HTTP server of the lab (the Paxos visualizer), over in-memory connections.
-
-It serves two pages, the lab and the story (a tutorial), and a JSON API that requires a token. The
-endpoint "play" runs a simulator script, "fork" continues a run differently from an event, "opened"
-returns the initial run, "scenarios" lists the gallery of built-in scripts, and "catalogue" the
-options. "live" exists only while the lab shows real servers.
-"""
+"""Tests of the HTTP server of the lab, over in-memory connections."""
 
 import json
 import re

@@ -1,9 +1,7 @@
 """
 The core of a client: decides what to send to which server, and interprets the answers.
 
-All I/O, clocks and sleeping are left to an :class:`IOBackend`. A forced recovery after quorum loss,
-or a restore from a backup, replaces the cluster's chain with a new chain, to which the client then
-switches.
+All I/O, clocks and sleeping are left to an :class:`IOBackend`.
 """
 
 import secrets

@@ -1,9 +1,7 @@
 """
 Submits a connection's requests to the back end, one at a time, so that replies stay in order.
 
-The back end is the server, or our Redis proxy, that submits requests to the cluster. Each command
-arrives as a ``Propose`` action. A request's outcome is ``Chosen`` (it has a result), ``Refused`` or
-``Unknown``.
+Each command arrives as a ``Propose`` action.
 """
 
 from collections.abc import Callable, Generator, Sequence

@@ -1,9 +1,7 @@
 """
 The interface through which the requests of clients are submitted to the cluster.
 
-It is used by connections and by the I/O worker (a fast path for busy connections). It is
-implemented by each back end: a server, or our Redis proxy, which forwards requests to the servers.
-A request's outcome is ``Chosen`` (it has a result), ``Refused`` or ``Unknown``.
+It is used by connections and by the I/O worker. It is implemented by each back end.
 """
 
 from collections.abc import Callable

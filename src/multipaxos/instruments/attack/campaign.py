@@ -1,8 +1,7 @@
 """
 Tests a user's program under faults, run after run, until a run fails; saves and replays failures.
 
-The program is a node of a distributed system, and exchanges JSON lines as in Jepsen's Maelstrom.
-Only runs in lockstep (one event at a time, in virtual time) can be shrunk and replayed.
+Only runs in lockstep can be shrunk and replayed.
 """
 
 import math

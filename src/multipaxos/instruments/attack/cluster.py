@@ -1,9 +1,9 @@
 """
-The cluster that the fault injector ``multipaxos attack`` tests: nodes, disks, timers and messages.
+The cluster that ``multipaxos attack`` tests: nodes, disks, timers and messages.
 
-Nodes are the user's programs, and speak Maelstrom's protocol on standard input and output.
-Subclasses run them in real time, or in lockstep: one event at a time, in virtual time. In lockstep,
-nodes use control messages to save data, set timers, and report that an event is handled (``Done``).
+Nodes are the user's programs, and speak Maelstrom's protocol on standard input and output. In
+lockstep, nodes use control messages to save data, set timers, and report that an event is handled
+(``Done``).
 """
 
 import re

@@ -1,5 +1,5 @@
 """
-The consensus workloads of ``multipaxos attack``, which tests a user's server under faults.
+The consensus workloads of ``multipaxos attack``.
 
 Clients propose values, and the nodes report to the harness which value each slot has decided.
 """

@@ -1,8 +1,4 @@
-"""
-Maelstrom's lin-kv workload: reads, writes and compare-and-sets.
-
-It is for ``multipaxos attack``, which tests a user's own consensus program under injected faults.
-"""
+"""Maelstrom's lin-kv workload: reads, writes and compare-and-sets."""
 
 import math
 from collections import Counter

@@ -1,5 +1,5 @@
 """
-The nemesis for real-time runs of ``multipaxos attack``, a Jepsen-style tester: targets the leader.
+The nemesis for real-time runs of ``multipaxos attack``: targets the leader.
 
 Such a run has time for few faults, and a leader's bugs show only when leadership changes at a bad
 moment. The tested program's messages are opaque, so the leader is taken to be the node that

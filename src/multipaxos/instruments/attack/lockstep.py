@@ -1,7 +1,6 @@
 """
 Runs a user's nodes in lockstep: one event at a time, in virtual time, with a simulated disk.
 
-``multipaxos attack`` tests a user's consensus program under faults, as Jepsen's Maelstrom does.
 Lockstep is an extension of Maelstrom's protocol that makes those tests reproducible: a node prints
 a ``done`` message when it has handled an event.
 """

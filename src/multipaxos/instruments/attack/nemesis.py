@@ -1,11 +1,11 @@
 """
-Injects the faults of one run of ``multipaxos attack``, which tests a user's Paxos server.
+Injects the faults of one run of ``multipaxos attack``.
 
 As in Maelstrom, nodes print their messages. They report saves and decisions to the test harness.
 
 A bug in Paxos shows when rounds overlap and each reaches only some of the servers. Independently
 chosen faults mostly mask each other, so each run uses one coherent mix of faults. Faults that react
-to a node's output need lockstep mode, in which the nodes handle one event at a time.
+to a node's output need lockstep mode.
 
 The string passed to ``RandomSource.choice`` only seeds that choice; changing it changes the runs.
 """

@@ -1,5 +1,5 @@
 """
-Starts and supervises the user's program for ``multipaxos attack``, our fault-injection tester.
+Starts and supervises the user's program for ``multipaxos attack``.
 
 Each process is one node, and speaks Maelstrom's protocol: JSON lines on standard input and output.
 A process that hangs, exits, floods its output or prints invalid lines is reported as a Violation.

@@ -1,5 +1,5 @@
 """
-The JSON-lines protocol between a node under test and ``multipaxos attack``, a fault injector.
+The JSON-lines protocol between a node under test and ``multipaxos attack``.
 
 The envelope, ``init`` and the error codes are Maelstrom's. Control messages, which a node addresses
 to ``attack``, are our extension.

@@ -1,8 +1,7 @@
 """
 Runs the nodes under test as Jepsen's Maelstrom does: concurrently, on real clocks, without a disk.
 
-``multipaxos attack``, which tests a user's server under faults, normally feeds it one event
-at a time on a simulated clock (lockstep). This module is for programs that do not support that.
+This module is for programs that do not support lockstep.
 """
 
 import threading

@@ -1,10 +1,9 @@
 """
-One run of ``multipaxos attack``, which tests a user's own consensus program, as Maelstrom does.
+One run of ``multipaxos attack``.
 
 A run has a phase with faults, and then a fault-free check of progress.
 
-The faults are generated from a seed, or replayed from recorded steps. Replay needs lockstep mode,
-in which the nodes handle one event at a time, in virtual time.
+The faults are generated from a seed, or replayed from recorded steps. Replay needs lockstep mode.
 """
 
 import math

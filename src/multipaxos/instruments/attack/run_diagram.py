@@ -1,8 +1,7 @@
 """
 Turns a test run of ``multipaxos attack`` into a sequence diagram, with a row for each event.
 
-That command tests a user's consensus program under faults, as Maelstrom does. The program's
-messages are opaque, so their labels simply list their fields.
+The program's messages are opaque, so their labels simply list their fields.
 """
 
 from collections import defaultdict

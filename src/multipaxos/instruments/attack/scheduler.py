@@ -1,7 +1,7 @@
 """
-Schedules deliveries and timers for ``multipaxos attack``, which tests a user's server under faults.
+Schedules deliveries and timers for ``multipaxos attack``.
 
-It serves both modes: real time, and lockstep (one event at a time, in virtual time).
+It serves both modes: real time, and lockstep.
 """
 
 from collections.abc import Callable

@@ -1,8 +1,7 @@
 """
 A test run of ``multipaxos attack`` as data: its setup, the harness's steps, and resulting events.
 
-That command tests a user's server under injected faults, like Jepsen's Maelstrom. These structs are
-stored in the file that replays a failure.
+These structs are stored in the file that replays a failure.
 """
 
 from enum import StrEnum

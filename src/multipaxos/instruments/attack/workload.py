@@ -1,5 +1,5 @@
 """
-The base class of the workloads of ``multipaxos attack``, which tests a user's server under faults.
+The base class of the workloads of ``multipaxos attack``.
 
 A workload generates the clients' requests, and checks that the nodes agree.
 """

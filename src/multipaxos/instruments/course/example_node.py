@@ -1,5 +1,5 @@
 """
-Adapts the teaching example's server to ``multipaxos attack``, a Maelstrom-style test harness.
+Adapts the teaching example's server to ``multipaxos attack``.
 
 Run it as ``python -m multipaxos.instruments.course.example_node [DIR]``, where DIR is a copy of the
 example. It decides only one value, because the example's catch-up would skip slots of a log.

@@ -1,5 +1,5 @@
 """
-Adapts the production protocol to ``multipaxos attack``, a Maelstrom-style test harness.
+Adapts the production protocol to ``multipaxos attack``.
 
 Run it as ``python -m multipaxos.instruments.course.service_node``, with the lin-kv workload.
 """

@@ -1,4 +1,4 @@
-"""Lists, as JSON for the simulator's web UI, the strategies (server mixins), bugs and settings."""
+"""Lists, as JSON for the simulator's web UI, the strategies, bugs and settings."""
 
 from collections.abc import Mapping
 from typing import Any

@@ -1,5 +1,5 @@
 """
-Vary a simulation script: fork it at an event, or change its strategies (protocol mixins).
+Vary a simulation script: fork it at an event, or change its strategies.
 
 A script has one command per line, such as ``crash A``. A run's ``stage`` is the simulated cluster
 that executes it. Messages are delivered either automatically, or manually by the script's commands.

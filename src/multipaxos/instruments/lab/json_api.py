@@ -1,5 +1,5 @@
 """
-Decode API requests of the lab (the simulator's web UI), and encode the responses as JSON.
+Decode API requests of the lab, and encode the responses as JSON.
 
 The web server and the in-browser backend both use this module, so they return the same bytes.
 """

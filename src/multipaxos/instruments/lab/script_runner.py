@@ -1,5 +1,5 @@
 """
-Run a simulation script for the lab (the web UI), within limits on events and running time.
+Run a simulation script for the lab, within limits on events and running time.
 
 A script has one command per line: first the cluster's settings, then actions such as ``crash A``.
 """

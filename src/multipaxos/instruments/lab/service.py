@@ -1,4 +1,4 @@
-"""The API endpoints of the lab, the simulator's web UI. They are independent of HTTP."""
+"""The API endpoints of the lab. They are independent of HTTP."""
 
 from collections.abc import Callable, Mapping
 from functools import cache

@@ -2,7 +2,7 @@
 Runs scripted failure scenarios against a student's solution, up to the point where it fails.
 
 However a bug was found, its script is replayed here on a ``Stage``: a simulated cluster that runs
-the real server code. The lab (the simulator's browser interface) runs scripts in the same way.
+the real server code. The lab runs scripts in the same way.
 """
 
 from collections.abc import Sequence

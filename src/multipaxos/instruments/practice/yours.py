@@ -1,5 +1,5 @@
 """
-Exposes a student's solutions as strategies (server mixins), under the names of their exercises.
+Exposes a student's solutions as strategies, under the names of their exercises.
 
 In a simulator script, ``with multipaxos.instruments.practice.yours:promise`` makes each server use
 the file ``promise.py`` of the current folder instead of the built-in implementation.

@@ -2,8 +2,7 @@
 One server of the cluster: connects the consensus protocol to the disk, the peers and the clients.
 
 :class:`Node` is all of a server except the sockets for its clients, which a subclass adds. It wires
-together the replica (the protocol, without I/O) and the driver, which performs the replica's I/O.
-The protocol's optional features are mixins of the replica, called strategies.
+together the replica and the driver.
 
 A server is reported as "cut off" if it cannot reach a majority, or stays behind its peers; see
 :mod:`.connectivity`.

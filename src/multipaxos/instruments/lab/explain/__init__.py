@@ -1,5 +1,5 @@
 """
-Explains a trace (a run's event log) for the browser UI: which protocol rule decided each event.
+Explains a trace for the browser UI: which protocol rule decided each event.
 
 This package runs no protocol, and does not describe events: :mod:`multipaxos.trace.descriptions`
 says what happened, and this package adds why. Each module of ``topics`` holds a few rules, beside

@@ -1,4 +1,4 @@
-"""Tracks each ballot's promises and acceptances, to explain a trace (a run's recorded events)."""
+"""Tracks each ballot's promises and acceptances, to explain a trace."""
 
 from bisect import bisect_left, insort
 from collections.abc import Collection, Mapping

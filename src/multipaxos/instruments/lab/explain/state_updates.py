@@ -1,8 +1,4 @@
-"""
-Reconstruct a cluster's state from its trace, event by event, so that each can be explained.
-
-In an event's fields, ``instance`` is a link's number, and ``charter`` is the cluster's membership.
-"""
+"""Reconstruct a cluster's state from its trace, event by event, so that each can be explained."""
 
 from typing import Any
 

@@ -1,5 +1,5 @@
 """
-Run the backend of the lab (the simulator's web UI) in the browser, so that it needs no server.
+Run the backend of the lab in the browser, so that it needs no server.
 
 Pyodide is CPython for WebAssembly. When the lab is built as a static web site, it is imported once
 and a memory snapshot is saved, so the browser imports nothing. Reading order: ``entry``,

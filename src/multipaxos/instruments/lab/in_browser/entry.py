@@ -1,5 +1,5 @@
 """
-The entry point under Pyodide: handles the API requests of the lab, our web UI, inside the browser.
+The entry point under Pyodide: handles the API requests of the lab inside the browser.
 
 The package's files are not available there. The site's build therefore calls :func:`warm_caches`
 before it takes the snapshot of Python's memory that the browser loads.

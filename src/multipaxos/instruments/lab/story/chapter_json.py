@@ -1,9 +1,9 @@
 """
-Simulate a chapter of the story (the interactive tutorial), and convert it to JSON for its page.
+Simulate a chapter of the story, and convert it to JSON for its page.
 
-A frame is one slide, and shows an instant of a simulation run. ``3.4`` names a frame of chapter 3,
-and ``3.4a1`` the first frame of the first answer to its question. Directives in the chapter's file
-control the display: ``dare`` sets the reader a challenge, and ``drag`` adds a slider.
+``3.4`` names a frame of chapter 3, and ``3.4a1`` the first frame of the first answer to its
+question. Directives in the chapter's file control the display: ``dare`` sets the reader a
+challenge, and ``drag`` adds a slider.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,9 +1,7 @@
 """
 The moves that a reader of the interactive tutorial can make, such as crashing a server.
 
-The tutorial presents requests as customers' ticket orders. A scene is the JSON for one picture; it
-lists the messages in flight (``under_way``) and partitions (``walls``). ``run.stage`` holds the
-simulated cluster.
+A scene lists the messages in flight (``under_way``) and partitions (``walls``).
 """
 
 from collections.abc import Iterator, Mapping

@@ -1,9 +1,8 @@
 """
 Describe the effects of a reader's move in the interactive tutorial, and check its challenges.
 
-The tutorial presents requests as customers' ticket orders, and links as slots. A scene is the JSON
-for one picture. An order has its server in ``at`` and its reply in ``told``, and is ``orphaned`` if
-that server crashed. A server's ``at`` is its current slot.
+An order has its server in ``at`` and its reply in ``told``, and is ``orphaned`` if that server
+crashed. A server's ``at`` is its current slot.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,5 +1,5 @@
 """
-Navigation between the frames (slides) of the interactive tutorial.
+Navigation between the frames of the interactive tutorial.
 
 A side trip is an optional section that branches off the main path and returns to it. Directives are
 the instructions in a frame's source text; the directive ``main road`` ends a side trip.

@@ -1,9 +1,7 @@
 """
-Apply a reader's moves to a frame (slide) of the interactive tutorial, and simulate what follows.
+Apply a reader's moves to a frame of the interactive tutorial, and simulate what follows.
 
-A scene is the JSON for one picture. It lists the messages in flight (``under_way``) and the
-requests (``orders``) of the clients, whom the tutorial calls customers. ``run.stage`` holds the
-simulated cluster. Directives are annotations of a frame in the tutorial's source.
+Directives are annotations of a frame in the tutorial's source.
 """
 
 import math

@@ -1,8 +1,4 @@
-"""
-Describe one instant of a simulation as JSON, for a picture in the story (the interactive tutorial).
-
-The story presents requests as customers' ticket orders, and links as slots.
-"""
+"""Describe one instant of a simulation as JSON, for a picture in the story."""
 
 import math
 from collections.abc import Mapping

@@ -1,8 +1,7 @@
 """
-The sliders of the story, the interactive Paxos tutorial.
+The sliders of the story.
 
-Each position reruns a frame (slide) on a simulated cluster, ``run.stage``, with another parameter.
-A scene is the cluster's state as the browser draws it.
+Each position reruns a frame on a simulated cluster, ``run.stage``, with another parameter.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,9 +1,9 @@
 """
-Export the lab (the simulator's web UI) as a static site that works under any path, and offline.
+Export the lab as a static site that works under any path, and offline.
 
-``index.html`` holds all chapters of the story (the tutorial), precomputed. ``runs`` has a page for
-each of its simulation runs, and for each example scenario. ``lab.html`` opens URLs of other runs.
-Readers can change a run only if the site has the Pyodide worker and is served over HTTP.
+``index.html`` holds all chapters of the story, precomputed. ``runs`` has a page for each of its
+simulation runs, and for each example scenario. ``lab.html`` opens URLs of other runs. Readers can
+change a run only if the site has the Pyodide worker and is served over HTTP.
 """
 
 from collections.abc import Iterator

@@ -1,8 +1,7 @@
 """
-Execute the frames (slides) of the story, the interactive tutorial, on a simulated cluster.
+Execute the frames of the story on a simulated cluster.
 
-A scene is the JSON for one picture. It lists the messages in flight (``under_way``) and the
-requests (``orders``) of the clients, whom the story calls customers.
+A scene lists the messages in flight (``under_way``) and the requests (``orders``) of the clients.
 """
 
 from collections.abc import Sequence

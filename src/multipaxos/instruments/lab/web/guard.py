@@ -1,5 +1,5 @@
 """
-Admit requests to the lab (the simulator's web UI) only from the page that this server served.
+Admit requests to the lab only from the page that this server served.
 
 Any page in the browser can send requests to this machine. So a request must name a loopback host
 (against DNS rebinding), must not come from another origin, and must carry the URL's token. Any

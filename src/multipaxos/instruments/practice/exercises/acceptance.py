@@ -1,9 +1,4 @@
-"""
-Exercise: the student writes how an acceptor handles Accept (phase 2b).
-
-``solution.ask`` calls the student's code, and checks that it ``gives`` a result of the right type.
-A2, B2 and C3 are proposal ids: A2, printed as 2.A, is number 2 of server A.
-"""
+"""Exercise: the student writes how an acceptor handles Accept (phase 2b)."""
 
 from collections.abc import Iterator
 

@@ -1,9 +1,4 @@
-"""
-Exercise: the student writes how a lagging server catches up from a snapshot.
-
-``solution.ask`` calls the student's code. The exercise's ``cases`` and ``variations`` are unit
-tests, and its ``attacks`` are scripted runs of a simulated cluster.
-"""
+"""Exercise: the student writes how a lagging server catches up from a snapshot."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -1,10 +1,4 @@
-"""
-Exercise: the student writes how a learner detects that a value is chosen.
-
-``solution.ask`` calls the student's code, and checks the type that it ``gives``. After the unit
-cases, the ``attacks`` test it in a scripted simulation (``Run``) and by model checking
-(``Orders``).
-"""
+"""Exercise: the student writes how a learner detects that a value is chosen."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

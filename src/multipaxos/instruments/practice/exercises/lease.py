@@ -1,9 +1,4 @@
-"""
-Exercise: the student times a master's lease so that it is safe despite clock drift.
-
-``solution.ask`` calls the student's code. *Cases* and their *variations* are unit tests of that
-code, and *attacks* are scripted fault scenarios in a simulated cluster.
-"""
+"""Exercise: the student times a master's lease so that it is safe despite clock drift."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,9 +1,4 @@
-"""
-Exercise: the student deduplicates retried requests, so that each is applied once.
-
-``solution.ask`` calls the student's code. The cases test it directly. The attacks are simulator
-scripts that test it in a cluster, whose servers have the mixin :class:`Applying`.
-"""
+"""Exercise: the student deduplicates retried requests, so that each is applied once."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace

@@ -1,8 +1,7 @@
 """
 Exercise: the student writes how an acceptor handles Prepare (phase 1b).
 
-``solution.ask`` calls the student's code, and checks the type that it *gives* back. ``A2`` is the
-proposal id 2.A: round 2 of server A. In the fixed cases, the acceptor is server B.
+In the fixed cases, the acceptor is server B.
 """
 
 from collections.abc import Iterator

@@ -1,9 +1,4 @@
-"""
-Exercise: the student decides whether a list of votes is a quorum.
-
-``solution.ask`` calls the student's code. The *attacks* try to make that code violate safety: in a
-scripted simulation (``Run``), and by model checking every order of events (``Orders``).
-"""
+"""Exercise: the student decides whether a list of votes is a quorum."""
 
 from collections.abc import Collection, Iterator, Sequence
 

@@ -1,8 +1,4 @@
-"""
-Exercise: the student writes a proposer's retransmission and backoff.
-
-``solution.ask`` calls the student's code, and the attacks test it in a simulated cluster.
-"""
+"""Exercise: the student writes a proposer's retransmission and backoff."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -1,9 +1,4 @@
-"""
-Exercise: the student makes an acceptor save its state before it replies.
-
-``solution.ask`` calls the student's code. The attacks test it in scripted simulations (``Run``)
-and in every order of events (``Orders``).
-"""
+"""Exercise: the student makes an acceptor save its state before it replies."""
 
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,9 +1,4 @@
-"""
-Exercise: the student writes how a proposer chooses its value (rule P2c).
-
-``solution.ask`` calls the student's code. The attacks test it in scripted simulations (``Run``)
-and in every order of events (``Orders``).
-"""
+"""Exercise: the student writes how a proposer chooses its value (rule P2c)."""
 
 from collections.abc import Iterator, Sequence
 from itertools import permutations

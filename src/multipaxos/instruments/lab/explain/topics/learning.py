@@ -1,8 +1,4 @@
-"""
-Explain trace events in which a link is chosen or learned, or a client gets its reply.
-
-Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
-"""
+"""Explain trace events in which a link is chosen or learned, or a client gets its reply."""
 
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,

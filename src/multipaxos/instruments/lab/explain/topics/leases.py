@@ -1,8 +1,7 @@
 """
 Explain trace events about master elections and leases.
 
-A bid is a server's proposal to become or remain master. A foreign lease is another server's lease.
-Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+A foreign lease is another server's lease.
 """
 
 from multipaxos.chain.settings import Settings

@@ -1,9 +1,7 @@
 """
-Explain trace events about bootstrapping ("founding") a chain, membership, and disk rollbacks.
+Explain trace events about bootstrapping a chain, membership, and disk rollbacks.
 
-Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
-The texts call a server's saved state its memory, and an incarnation a life; it ends when that state
-is lost. A link "names" a server when it makes the server's current incarnation a member.
+A link "names" a server when it makes the server's current incarnation a member.
 """
 
 from multipaxos.instruments.invariants.names import (

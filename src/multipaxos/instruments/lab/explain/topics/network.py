@@ -1,9 +1,4 @@
-"""
-Explain trace events about network faults, forwarded requests, and catching up.
-
-Each ``why_*`` function is named after an event. It returns the id of the protocol rule that the web
-UI shows for the event (such as "help", for catching up), and an explanation.
-"""
+"""Explain trace events about network faults, forwarded requests, and catching up."""
 
 from collections.abc import Sequence
 

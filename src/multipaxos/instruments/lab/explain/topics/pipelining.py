@@ -1,8 +1,4 @@
-"""
-Explain trace events about early votes: votes on a link whose predecessor is still undecided.
-
-Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
-"""
+"""Explain trace events about early votes: votes on a link whose predecessor is still undecided."""
 
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,

@@ -1,9 +1,4 @@
-"""
-Explain trace events in which a server starts, stops, pauses, or has a clock or disk fault.
-
-Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
-The texts call a server's incarnation a life; it ends when the server loses its saved state.
-"""
+"""Explain trace events in which a server starts, stops, pauses, or has a clock or disk fault."""
 
 from collections.abc import Mapping
 from typing import Any

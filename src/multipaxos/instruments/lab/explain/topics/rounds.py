@@ -1,8 +1,7 @@
 """
 Explain trace events in which a proposer begins, continues or abandons a round.
 
-Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
-The UI also shows the source of the rule's *function*, and highlights the line that contains *mark*.
+The UI shows the source of the rule's *function*, and highlights the line that contains *mark*.
 """
 
 from dataclasses import replace

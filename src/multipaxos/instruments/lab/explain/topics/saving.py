@@ -1,9 +1,7 @@
 """
 Explain trace events about saves to disk, and the messages that must wait for them.
 
-Each ``why_*`` function is named after an event, and returns the id of the protocol rule behind it
-and a text for the web UI. A "link" is an entry of the replicated log (the "chain"), and a "life"
-lasts from a server's start to its crash.
+Here, a "life" lasts from a server's start to its crash.
 """
 
 from collections.abc import Mapping, Sequence

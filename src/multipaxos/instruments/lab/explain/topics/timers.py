@@ -1,9 +1,4 @@
-"""
-Explain trace events in which a timer is set, is cancelled or fires.
-
-Each ``why_*`` function is named after an event. It returns the id of a protocol rule that the
-simulator's web UI describes, and a text to show there.
-"""
+"""Explain trace events in which a timer is set, is cancelled or fires."""
 
 from collections.abc import Mapping
 

@@ -1,10 +1,4 @@
-"""
-Explain trace events in which an acceptor promises, accepts or refuses.
-
-Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
-The texts call a server's saved state its memory, and its incarnation a life, which ends when that
-state is lost.
-"""
+"""Explain trace events in which an acceptor promises, accepts or refuses."""
 
 from multipaxos.instruments.invariants.names import (
     ACCEPTED_WITHIN_PROMISE,
