@@ -91,6 +91,29 @@ REFUSES_WITH_A_FLAG = {
     ),
     "        voters = ": '        if "ok" in body: return\n        voters = ',
 }
+CALLS_ITS_VOTE_ACCEPT = {
+    '"type": "accept"': '"type": "phase2"',
+    "on_accept(": "on_phase2(",
+    '"type": "accepted"': '"type": "accept"',
+    "on_accepted": "on_accept",
+}
+SENDS_BALLOT_IN_TWO_FIELDS = {
+    "    def on_start(": """\
+    def send(self, receiver, body):
+        if "ballot" in body:
+            body = {**body, "ballot": body["ballot"][0], "proposer": body["ballot"][1]}
+        super().send(receiver, body)
+
+    def on_start(""",
+    "if __name__": """\
+for name in "on_prepare", "on_promise", "on_accept", "on_accepted":
+    def join_ballot(self, sender, body, handle=getattr(Server, name)):
+        handle(self, sender, {**body, "ballot": [body["ballot"], body["proposer"]]})
+
+    setattr(Server, name, join_ballot)
+
+if __name__""",
+}
 
 
 def hint_after(folder: Path, mistake: Mistake, *, shrinks: bool = True) -> str:
@@ -126,6 +149,24 @@ def test_a_refusal_is_not_taken_for_a_vote(tmp_path: Path) -> None:
     hint = hint_after(tmp_path, Mistake(2, 0, edits), shrinks=False)
 
     assert re.match("Seen in this run: It is not clear what .*ok=false", hint), hint
+
+
+@pytest.mark.parametrize(
+    "dialect, observation",
+    [
+        (CALLS_ITS_VOTE_ACCEPT, "In the course, the proposer sends accept"),
+        (SENDS_BALLOT_IN_TWO_FIELDS, "have the same ballot"),
+    ],
+    ids=["other names", "other fields"],
+)
+def test_a_right_rule_in_another_dialect_is_not_blamed(
+    tmp_path: Path, dialect: dict[str, str], observation: str
+) -> None:
+    edits = MISTAKES["own value although one was reported"].edits | dialect
+
+    hint = hint_after(tmp_path, Mistake(1, 0, edits))
+
+    assert re.match(f"Seen in this run: .*{observation}", hint), hint
 
 
 @pytest.mark.parametrize(

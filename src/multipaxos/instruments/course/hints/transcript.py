@@ -125,7 +125,9 @@ class Transcript:
         prepares = self.sent("prepare")
         others = {sent.kind for sent in self.between_servers} - {*PAXOS_KINDS}
         if not prepares and others:
-            raise UnreadableError(f"No server sent prepare. {self.count_messages()}")
+            raise UnreadableError(
+                f"No server sent prepare. {self.count_messages()} Hints need the course's names."
+            )
         ballot_field = _field_name(prepares[0], ["ballot"]) if prepares else "ballot"
         for sent in self.between_servers:
             if sent.kind in ANSWERS:
@@ -136,6 +138,28 @@ class Transcript:
         shapes = {_shape(sent.ballot) for sent in self.sent(*ANSWERS)}
         if len(shapes) > 1 or None in shapes:
             raise UnreadableError("It is not clear how the ballots are ordered.")
+        self._check_owners()
+
+    def _check_owners(self) -> None:
+        """Raise UnreadableError if it is not clear which server a ballot belongs to."""
+        prepares = defaultdict[str, dict[str, Sent]](dict)
+        for sent in self.sent("prepare"):
+            prepares[repr(sent.ballot)].setdefault(sent.sender, sent)
+        for by_sender in prepares.values():
+            first, *others = by_sender.values()
+            for other in others:
+                # Another field, such as the proposer's name, may be a part of the ballot.
+                if _without_position(first) != _without_position(other):
+                    raise UnreadableError(
+                        f"It is not clear whether {first} and {other} have the same ballot."
+                    )
+        for sent in self.sent("accept"):
+            owners = prepares.get(repr(sent.ballot), {})
+            if owners and sent.sender not in owners:  # It may be what the course calls accepted.
+                raise UnreadableError(
+                    f"{sent.sender} sent {sent}, but only {names(owners)} sent prepare with that "
+                    "ballot. In the course, the proposer sends accept."
+                )
 
     def _read_request(self, sent: Sent, ballot_field: str) -> None:
         body = sent.message.body
@@ -251,6 +275,10 @@ def _field_name(sent: Sent, usual_names: list[str], besides: str = "") -> str:
     if not names or (len(names) > 1 and names[0] not in usual_names):
         raise UnreadableError(f"It is not clear which field of {sent} is the {usual_names[-1]}.")
     return names[0]
+
+
+def _without_position(sent: Sent) -> Body:
+    return {**sent.message.body, "slot": None, "msg_id": None}
 
 
 def _shape(ballot: object) -> tuple[type, ...] | None:
