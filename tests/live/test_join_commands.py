@@ -74,7 +74,8 @@ def test_commands_point_out_the_cluster_that_runs_in_their_folder(
         result = CliRunner().invoke(main, f"{command} --timeout 0.1")
         assert (result.exit_code, advice in result.output) == (1, True)
         assert "rediss" not in result.output
-        assert CliRunner().invoke(main, f"{command} --timeout 100 {advice}").exit_code == 0
+        advised = CliRunner().invoke(main, f"{command} --timeout 100 {advice}")
+        assert advised.exit_code == 0, advised.output
     program.kill()
     machine.kill_server()
 

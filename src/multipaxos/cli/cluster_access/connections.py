@@ -135,11 +135,14 @@ def apply_url_settings(config: Config, via: ParsedAddresses) -> Config:
 
 def socket_opener(config: Config) -> Connect:
     """Return the function that opens connections to the servers of *config*."""
-    return socket.create_connection if config.tls is None else _tls_socket_opener(config.tls)
+    if config.tls is None:
+        return socket.create_connection
+    return _tls_socket_opener(config.tls, config.tls.absolute())
 
 
 @cache
-def _tls_socket_opener(files: TlsFiles) -> Connect:
+def _tls_socket_opener(files: TlsFiles, _absolute_files: TlsFiles) -> Connect:
+    """Errors name *files* as they were given. Only their absolute paths tell two clusters apart."""
     from multipaxos.client.transport.tls import ReloadingTlsConnector
 
     return ReloadingTlsConnector(files).open_socket
