@@ -127,7 +127,7 @@ def test_a_restored_chain_claims_no_decision_on_a_link_that_it_skipped() -> None
         ("own users' file wins", ScriptedOperatorPlan(seed=0, kinds=(StepKind.OLD_USERS,)), "I23 "),
         (
             "restore keeps its first users",
-            ScriptedOperatorPlan(seed=0, kinds=(StepKind.OLD_USERS,)),
+            ScriptedOperatorPlan(seed=15, kinds=(StepKind.OLD_USERS,)),
             "I23 ",
         ),
     ],

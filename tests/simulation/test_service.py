@@ -253,7 +253,7 @@ INJECTED_BUGS: dict[str, tuple[Callable[[], Any], str, int, str]] = {
     "a backup does not wait for its link": (
         method_patcher(backups, "_chunks_after_link", back_up_without_waiting),
         "scripts",
-        18,
+        39,
         "I11 .* the backup of .* had learned link",
     ),
     "scripts are not cached": (
