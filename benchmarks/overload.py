@@ -66,6 +66,7 @@ ROWS = (
     Row("threads", 2),
     Row("fifty stores", 2),
     Row("the proxy", 2),
+    Row("Redis clients of a follower", 2),
 )
 
 
@@ -102,6 +103,17 @@ async def etcd_writer(directory: Path) -> AsyncIterator[Write]:
             yield write
 
 
+def redis_client(host: str, port: int) -> redis.asyncio.Redis:
+    """Return a client that opens a connection for each call in flight, and never retries."""
+    return redis.asyncio.Redis(
+        host=host,
+        port=port,
+        socket_timeout=TIMEOUT_SECONDS,
+        retry=Retry(NoBackoff(), 0),
+        max_connections=10_000,
+    )
+
+
 @asynccontextmanager
 async def our_writer(directory: Path, clients: str, lost: list[str]) -> AsyncIterator[Write]:
     """Start our servers, and yield a function that writes. Hold a lock, which may get *lost*."""
@@ -115,15 +127,12 @@ async def our_writer(directory: Path, clients: str, lost: list[str]) -> AsyncIte
             threads = stack.enter_context(ThreadPoolExecutor(10_000))
             yield lambda value: asyncio.wrap_future(threads.submit(store.set, "key", value))
         elif clients == "the proxy":
-            host, port = stack.enter_context(running_proxy(directory))
-            no_retry = Retry(NoBackoff(), 0)
-            client = redis.asyncio.Redis(
-                host=host,
-                port=port,
-                socket_timeout=TIMEOUT_SECONDS,
-                retry=no_retry,
-                max_connections=10_000,
-            )
+            client = redis_client(*stack.enter_context(running_proxy(directory)))
+            yield partial((await stack.enter_async_context(client)).set, "key")
+        elif clients == "Redis clients of a follower":
+            follower = min(servers.endpoints.keys() - {servers.leader_name()})
+            _, port = servers.endpoints[follower]
+            client = redis_client(LOOPBACK, port)
             yield partial((await stack.enter_async_context(client)).set, "key")
         else:
             count = 50 if clients == "fifty stores" else 1

@@ -8,21 +8,26 @@ servers prevent that by sending only as much as is answered in good time.
 
 from collections import OrderedDict
 from collections.abc import Hashable
+from math import inf
 from typing import Generic, TypeVar
 
 R = TypeVar("R", bound=Hashable)
 
 INITIAL_SIZE = 256 * 1024
 """The limit of a new window. It lets a burst to a healthy cluster leave at once."""
+PERIOD_SECONDS = 10.0
+"""The quickest answer is remembered for at least this long, and at most twice as long in use."""
 
 
 class SendWindow(Generic[R]):
     """
     Limits the total size of the requests in flight, and queues the rest.
 
-    The limit adapts so that an answer takes about *target_seconds*. While requests wait, each
-    quicker answer raises the limit, and the quicker the more. A request that takes longer, or is
-    never answered, is not replaced by another one. The limit never falls below *size_min*.
+    An answer's *delay* is how much longer it took than the quickest recent answer. That leaves out
+    the distance and the disk, as in LEDBAT (RFC 6817). The limit adapts so that the delay stays
+    below *target_seconds*. While requests wait, each answer with less delay raises the limit. A
+    request with more delay, or without an answer, is not replaced by another one. The limit never
+    falls below *size_min*.
 
     The oldest waiting request goes next, unless it has too little time left for an answer. That
     shows an overload, in which some requests must fail. The newest then goes next, so that those
@@ -47,6 +52,10 @@ class SendWindow(Generic[R]):
         self._size_in_flight = 0
         self._limit: float = INITIAL_SIZE
         self._last_answer_seconds = 0.0
+        self._quickest_seconds = inf
+        """The time of the quickest answer in this period and the one before."""
+        self._quickest_in_period_seconds = inf
+        self._period_ends_at = -inf
 
     @property
     def is_open(self) -> bool:
@@ -70,14 +79,12 @@ class SendWindow(Generic[R]):
             return
         size, sent_at = self.in_flight.pop(request)
         self._size_in_flight -= size
-        seconds = now - sent_at
-        if is_answered:
-            self._last_answer_seconds = seconds
-        if not is_answered or seconds > self._target_seconds:
+        delay_seconds = self._measure_delay(now - sent_at, now) if is_answered else inf
+        if delay_seconds > self._target_seconds:
             self._limit = max(self._size_min, min(self._limit, self._size_in_flight))
         elif self.waiting:
             # Squared, so that the limit slows down well before answers become late.
-            self._limit += size * (1 - seconds / self._target_seconds) ** 2
+            self._limit += size * (1 - delay_seconds / self._target_seconds) ** 2
 
     def take_ready(self, now: float) -> list[R]:
         """Return the waiting requests that may be sent now. They count as in flight."""
@@ -87,6 +94,18 @@ class SendWindow(Generic[R]):
             self._start(request, size, now)
             ready.append(request)
         return ready
+
+    def _measure_delay(self, answer_seconds: float, now: float) -> float:
+        """Note an answer that took *answer_seconds*, and return its delay."""
+        self._last_answer_seconds = answer_seconds
+        if now > self._period_ends_at:
+            self._period_ends_at = now + PERIOD_SECONDS
+            self._quickest_seconds = self._quickest_in_period_seconds
+            self._quickest_in_period_seconds = inf
+        if answer_seconds < self._quickest_in_period_seconds:
+            self._quickest_in_period_seconds = answer_seconds
+            self._quickest_seconds = min(self._quickest_seconds, answer_seconds)
+        return answer_seconds - self._quickest_seconds
 
     def _is_oldest_hopeless(self, now: float) -> bool:
         _, deadline = next(iter(self.waiting.values()))

@@ -70,13 +70,16 @@ Only a dry run shows whether a write grows the state, and whether it may use the
 beyond the quota. The distance covers what other requests may add before the write is applied.
 """
 
-WRITE_WINDOW_CHARACTERS_MIN = 24 * 1024
+WRITE_WINDOW_CHARACTERS_MIN = 6 * 1024
 """
 A server or a proxy keeps writes of this total size in flight, however slow the cluster is.
 
-Less would make the links smaller, which cannot help a slow disk. With more, the links on a thin
-network would take so long that the master loses its lease.
+A thin network must have capacity to spare at this size. A follower that has fallen behind gets each
+link several times, and would otherwise never catch up.
 """
+
+REDIS_CLIENT_PATIENCE_SECONDS = 5.0
+"""How long a Redis client is assumed to wait for a reply, as redis-py does by default."""
 
 # -------------------------------------------------------------------------------- the server's loop
 

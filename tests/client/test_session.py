@@ -24,6 +24,7 @@ from tests.client.fake_cluster import (
 )
 
 from multipaxos.chain.links import NOT_PROPOSED, Chosen, Outcome, Refused, Unknown
+from multipaxos.chain.outcomes import OVERLOADED
 from multipaxos.client.errors import (
     AuthenticationError,
     ClosedError,
@@ -307,6 +308,24 @@ def test_a_busy_server_is_skipped_after_a_pause(harness: Harness) -> None:
     assert harness.execute("SET", "x") == Chosen(link=1, result=True)
     assert len(harness.backend.pauses) == 1
     assert harness.session.server == B
+
+
+def test_a_server_that_refuses_in_an_overload_is_asked_again(harness: Harness) -> None:
+    refusal = f"-REFUSED:BUSY {OVERLOADED.reason}\r\n".encode()
+    harness.cluster.servers[A].scripted_replies.extend([refusal] * 2)
+
+    assert harness.execute("SET", "x") == Chosen(link=1, result=True)
+    assert len(harness.cluster.servers[A].received_proposals()) == 3
+    assert not harness.backend.pauses
+
+
+def test_a_server_is_not_blamed_if_a_queued_call_leaves_it_little_time(harness: Harness) -> None:
+    harness.cluster.servers[A].scripted_replies.append(HANG)
+    now = harness.clock.time
+    late_call = harness.session.execute(("SET", "x"), began_at=now - 4.5, deadline=now + 0.5)
+
+    assert isinstance(run_blocking(late_call), Unknown)
+    assert harness.session.servers.preferred == A
 
 
 def test_a_request_is_refused_if_all_servers_stay_busy(harness: Harness) -> None:

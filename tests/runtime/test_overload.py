@@ -1,12 +1,14 @@
 """Servers on a thin link keep serving a crowd that offers them more than they can take."""
 
 from collections import defaultdict
+from functools import partial
 from itertools import count
 
 import pytest
 from harness.virtual.cluster import Cluster
 from harness.virtual.proxy import ProxyHarness
 
+from multipaxos.chain.outcomes import OVERLOADED
 from multipaxos.machines.pipelines import pack_transaction
 from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.peers.frames import UNFRAGMENTED_BYTES
@@ -15,6 +17,8 @@ BYTES_PER_SECOND = 250_000
 ROUTER_QUEUE_SECONDS = 0.1
 VALUE = "x" * 2000
 WRITES_PER_SECOND_MAX = 115
+CAPACITIES = {"proxy": WRITES_PER_SECOND_MAX, "follower": WRITES_PER_SECOND_MAX // 2}
+"""A proxy writes at the master. A follower's writes travel to the master, and then back."""
 PATIENCE_SECONDS = 2
 
 
@@ -31,6 +35,8 @@ class ThinCluster(Cluster):
         super().__init__()
 
     def send(self, envelope):
+        if self.cut_off.intersection((envelope.sender, envelope.receiver)):
+            return
         now = self.reactor.seconds()
         begins_at = max(now, self._busy_until[envelope.receiver])
         size = len(encode_envelope(envelope))
@@ -40,11 +46,12 @@ class ThinCluster(Cluster):
             arrives_at = min(arrives_at, now + ROUTER_QUEUE_SECONDS)
         self.reactor.callLater(arrives_at - now + self.hop_seconds, self._deliver, envelope)
 
-    def propose(self, uid, *command):
-        """Send *command* as a new store would."""
+    def propose(self, uid, *command, name=None):
+        """Send *command* as a new store would, or as the first request of the store *name*."""
         client = self.connect(uid)
         since = self.servers[uid].replica.instance
-        client.send(("MULTIPAXOS", "PROPOSE", f"store-{next(self._numbers)}", 1, since, *command))
+        name = name or f"store-{next(self._numbers)}"
+        client.send(("MULTIPAXOS", "PROPOSE", name, 1, since, *command))
         return client
 
     def offer(self, uid, *, load, seconds):
@@ -102,15 +109,40 @@ def test_a_write_that_is_held_back_is_dropped_when_its_client_leaves():
     assert 0 < cluster.ask("DBSIZE") < 200
 
 
-@pytest.mark.slow
-def test_every_write_that_is_held_back_succeeds_if_its_client_waits():
+def test_a_working_server_tells_a_store_to_send_its_write_again():
     cluster = ThinCluster()
     clients = backlog(cluster)
 
-    cluster.run(8)
+    cluster.run(3)
 
-    assert all(map(is_answered, clients))
-    assert cluster.ask("DBSIZE") == len(clients)
+    replies = [str(reply) for client in clients for reply in client.read()]
+    refusals = [reply for reply in replies if reply.startswith("-")]
+    assert len(replies) == len(clients)
+    assert set(refusals) == {f"-REFUSED {OVERLOADED.reason}"}
+    assert cluster.ask("DBSIZE") == len(clients) - len(refusals)
+
+
+def test_a_server_that_is_cut_off_stays_silent_so_that_stores_leave_it():
+    cluster = ThinCluster()
+    master = cluster.master
+    cluster.cut_off.add(master)
+    clients = [cluster.propose(master, "SET", "k", VALUE) for _ in range(600)]
+
+    cluster.run(3)
+
+    assert not any(client.read() for client in clients)
+
+
+def test_a_retry_whose_result_is_known_does_not_wait_for_the_backlog():
+    cluster = ThinCluster()
+    cluster.propose(cluster.master, "INCR", "n", name="retrying")
+    cluster.run(0.1)
+    backlog(cluster)
+
+    client = cluster.propose(cluster.master, "INCR", "n", name="retrying")
+    cluster.run(0.01)
+
+    assert is_answered(client)
 
 
 @pytest.mark.slow
@@ -129,11 +161,16 @@ def test_a_lease_renewal_does_not_wait_for_the_backlog():
     assert not is_answered(clients[300])
 
 
-def writers_at_proxy(cluster, proxy, *, seconds, patience_seconds=None):
-    """Let Redis clients offer twice the capacity. Return them."""
+def redis_writers(cluster, entrance, *, seconds, patience_seconds=None):
+    """Let Redis clients offer twice the capacity at a proxy or a follower. Return them."""
+    if entrance == "proxy":
+        connect = ProxyHarness(cluster).connect
+    else:
+        connect = partial(cluster.connect, cluster.followers[0])
+    cluster.run(1)
     clients = []
     for number in range(2 * WRITES_PER_SECOND_MAX * seconds):
-        clients.append(proxy.connect())
+        clients.append(connect())
         clients[-1].send(("SET", f"k{number}", VALUE))
         if patience_seconds:
             now = cluster.reactor.seconds()
@@ -143,25 +180,23 @@ def writers_at_proxy(cluster, proxy, *, seconds, patience_seconds=None):
 
 
 @pytest.mark.slow
-def test_a_proxy_serves_the_clients_that_still_wait():
+@pytest.mark.parametrize("entrance", CAPACITIES)
+def test_the_redis_clients_that_still_wait_are_served(entrance):
     cluster = ThinCluster()
-    proxy = ProxyHarness(cluster)
-    cluster.run(1)
 
-    writers_at_proxy(cluster, proxy, seconds=14, patience_seconds=4.9)
+    redis_writers(cluster, entrance, seconds=14, patience_seconds=4.9)
     ended_at = cluster.reactor.seconds()
     cluster.run(5)
 
     late_successes = [at for at in cluster.successes if at > ended_at - 7]
-    assert len(late_successes) >= 0.8 * 7 * WRITES_PER_SECOND_MAX
+    assert len(late_successes) >= 0.8 * 7 * CAPACITIES[entrance]
 
 
 @pytest.mark.slow
-def test_a_proxy_starves_no_client_that_waits_for_ever():
+@pytest.mark.parametrize("entrance", CAPACITIES)
+def test_no_redis_client_starves_if_it_waits_for_ever(entrance):
     cluster = ThinCluster()
-    proxy = ProxyHarness(cluster)
-    cluster.run(1)
 
-    clients = writers_at_proxy(cluster, proxy, seconds=14)
+    clients = redis_writers(cluster, entrance, seconds=14)
 
-    assert all(map(is_answered, clients[: 8 * WRITES_PER_SECOND_MAX]))
+    assert all(map(is_answered, clients[: 8 * CAPACITIES[entrance]]))

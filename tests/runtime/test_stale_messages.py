@@ -71,6 +71,17 @@ def test_links_that_a_connection_carries_are_not_sent_again(first, seconds_later
     assert len(read_frames(connection.drain())) == is_sent
 
 
+def test_links_are_not_sent_again_if_all_messages_go_by_tcp():
+    server = MessengerHarness(tcp_only=True)
+    connection = open_connection(server)
+    server.messenger.send(catch_up(5, 6))
+    assert len(read_frames(connection.drain())) == 1
+
+    server.messenger.send(catch_up(5, 6))
+
+    assert not connection.drain()
+
+
 def test_links_are_sent_again_while_tcp_may_be_blocked():
     server = MessengerHarness()
 

@@ -73,3 +73,13 @@ class Unknown:
 
 
 Outcome: TypeAlias = Chosen | Refused | Unknown
+
+OVERLOADED = Refused(
+    reason="busy: the cluster is offered more writes than it serves", code=Code.BUSY
+)
+"""
+The refusal of a write that has waited at a working server, and should be sent to it again.
+
+Another server would only forward it to the same master. Clients recognize the reason, because
+those of earlier releases would not retry after a new code.
+"""

@@ -282,10 +282,14 @@ class Attempts:
     """The number of pauses so far."""
     gave_up: bool = False
     """Whether the attempts were stopped because the next pause would end after the deadline."""
+    overloaded: Endpoint | None = None
+    """
+    The server of the newest attempt, if it has turned out to be overloaded, but working.
+
+    It is tried again, since another server would only forward the request to the same master.
+    """
     _round_began_at: float = field(init=False)
     _attempt_began_at: float = field(init=False)
-    _overloaded: Endpoint | None = field(default=None, init=False)
-    """The server to try again, because it is only slow."""
 
     def __post_init__(self) -> None:
         self._round_began_at = self.clock()
@@ -303,7 +307,8 @@ class Attempts:
         Each untried server gets an equal share of the time, so that an unresponsive server leaves
         time for the others, unless all servers are slow.
         """
-        connected = connected or self._overloaded
+        connected = connected or self.overloaded
+        self.overloaded = None
         untried = self.servers.endpoints
         if self.tried or connected not in untried:
             if self.tried.issuperset(untried):
@@ -331,20 +336,20 @@ class Attempts:
         if self.servers.are_slow and self.clock() - self.began_at < QUICK_ANSWER_SECONDS:
             self.servers.are_slow = False
 
-    def stays_with(self, server: Endpoint, attempt_deadline: float) -> bool:
+    def record_silence(self, server: Endpoint, attempt_deadline: float) -> None:
         """
-        Return whether to try *server* again, after an attempt that got no reply.
+        Record that *server* did not reply, and decide whether it is only overloaded.
 
-        That is best if the attempt timed out, but in its second half the server still executed
-        other requests of this client. Another server would only forward the request to the same
-        overloaded master.
+        That is so if in the attempt's second half it still executed other requests of this client.
+        Nor is a server blamed if the call has spent so much time in queues that its deadline comes
+        before any attempt has failed.
         """
         now = self.clock()
         midpoint = (self._attempt_began_at + attempt_deadline) / 2
         was_working = self.servers.last_success_at.get(server, -inf) > midpoint
-        is_only_slow = now >= attempt_deadline and was_working
-        self._overloaded = server if is_only_slow else None
-        return is_only_slow
+        was_cut_short = now >= self.deadline and not self.tried
+        if was_cut_short or (was_working and now >= attempt_deadline):
+            self.overloaded = server
 
     async def record_failure(self, server: Endpoint) -> None:
         """Do not try *server* again in this round; pause when all have failed."""

@@ -20,7 +20,7 @@ from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.broadcasts import NOOP_REQUEST
 from multipaxos.front_end.commands.proxy_protocol import Submit
 from multipaxos.front_end.requests.ids import RequestIDPool
-from multipaxos.front_end.requests.interface import OnOutcome
+from multipaxos.front_end.requests.interface import ClientKind, OnOutcome
 from multipaxos.machines.chunking import chunks_of, count_characters
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
@@ -248,7 +248,7 @@ class ProxyRequests:
         since: int | None = None,  # noqa: ARG002 - ProxySessionPool computes it
         is_divisible: bool = False,
         will_flush: bool = False,
-        is_impatient: bool = False,  # noqa: ARG002 - a proxy keeps the order
+        client_kind: ClientKind | None = None,  # noqa: ARG002 - it serves only Redis clients
         on_overdue: OnOutcome | None = None,
     ) -> None:
         """Submit *command* to the cluster. It is applied at most once, even if it is resent."""

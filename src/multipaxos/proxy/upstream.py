@@ -29,7 +29,11 @@ from multipaxos.proxy.server_connection import (
     ServerSocket,
 )
 from multipaxos.send_window import SendWindow
-from multipaxos.thresholds import SMALL_REQUEST_CHARACTERS, WRITE_WINDOW_CHARACTERS_MIN
+from multipaxos.thresholds import (
+    REDIS_CLIENT_PATIENCE_SECONDS,
+    SMALL_REQUEST_CHARACTERS,
+    WRITE_WINDOW_CHARACTERS_MIN,
+)
 
 TICK_SECONDS = 0.1
 AVOID_SERVER_SECONDS = 1.0
@@ -54,9 +58,7 @@ The rule does not apply to requests (calls that submit a command).
 IN_FLIGHT_BYTES_MAX = 4 * 2**20
 """The limit on the total size of the requests in flight. Further requests wait in a queue."""
 WRITE_SECONDS_TARGET = 0.5
-"""If writes take longer, fewer are sent. A backlog at the server would delay all its clients."""
-CLIENT_PATIENCE_SECONDS = 5.0
-"""How long a Redis client is assumed to wait for a reply, as redis-py does by default."""
+"""If writes are delayed longer, fewer are sent. Only the proxy sees their clients leave."""
 SCRIPT_BLOCKED_BYTES_MAX = 64 * 2**20
 """Up to this total size, the requests that wait for a slow Lua script do not count as in flight."""
 SCRIPT_BLOCKED_POLL_SECONDS = 0.02
@@ -213,7 +215,7 @@ class Upstream:
 
     def _enter_window(self, call: ServerCall) -> bool:
         now = self._clock.seconds()
-        deadline = now + CLIENT_PATIENCE_SECONDS
+        deadline = now + REDIS_CLIENT_PATIENCE_SECONDS
         return self._window.add(call, size=call.size, now=now, deadline=deadline)
 
     def _leave_window(self, call: ServerCall, *, is_answered: bool) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 import hiredis
 
-from multipaxos.chain.outcomes import Chosen, Code, Outcome, RequestID, Unknown
+from multipaxos.chain.outcomes import OVERLOADED, Chosen, Code, Outcome, RequestID, Unknown
 from multipaxos.client.discovery.dns_cache import refresh_dns
 from multipaxos.client.errors import (
     CREDENTIALS_REVOKED_MESSAGE,
@@ -200,19 +200,18 @@ class ClientSession:
                         reply = await self.round_trip(request.packed(), deadline=attempt_deadline)
                 except (NoReplyError, ProtocolError) as error:
                     state.record_unanswered(server, str(error))
-                    if attempts.stays_with(server, attempt_deadline):
-                        continue
+                    attempts.record_silence(server, attempt_deadline)
                 else:
                     if outcome := state.handle_reply(server, reply, wants_bytes=wants_bytes):
                         attempts.record_success()
                         return self._record_outcome(server, outcome)
-                    code = parse_error_code(reply)
-                    await self._handle_error_code(server, code, attempts, attempt_deadline)
+                    await self._handle_error_reply(server, reply, attempts, attempt_deadline)
             except ClientError as error:
                 if state.should_give_up_after(server, error, self.servers):
                     break
-            self.route.record_failure(server, self.clock())
-            await attempts.record_failure(server)
+            if attempts.overloaded is None:
+                self.route.record_failure(server, self.clock())
+                await attempts.record_failure(server)
         return state.outcome_at_timeout()
 
     async def query(self, request_bytes: bytes | None, *, deadline: float) -> tuple[Endpoint, Any]:
@@ -421,10 +420,13 @@ class ClientSession:
             rng=self.rng,
         )
 
-    async def _handle_error_code(
-        self, server: Endpoint, code: Code | None, attempts: Attempts, deadline: float
+    async def _handle_error_reply(
+        self, server: Endpoint, reply: object, attempts: Attempts, deadline: float
     ) -> None:
-        if code is Code.BUSY:
+        code = parse_error_code(reply)
+        if code is Code.BUSY and str(reply).endswith(OVERLOADED.reason):
+            attempts.overloaded = server
+        elif code is Code.BUSY:
             await attempts.back_off()
         elif code is Code.NOT_MEMBER:
             await self._discover_members(server, deadline=deadline)

@@ -21,7 +21,7 @@ from multipaxos.front_end.request_input import RequestInput
 from multipaxos.front_end.requests.coalescing import split_results
 from multipaxos.front_end.requests.errors import failure_reply
 from multipaxos.front_end.requests.ids import new_client_id
-from multipaxos.front_end.requests.interface import must_split_pipeline
+from multipaxos.front_end.requests.interface import ClientKind, must_split_pipeline
 from multipaxos.front_end.requests.pending_scripts import PendingScript
 from multipaxos.machines import pipelines
 from multipaxos.machines.keyed_machine import SCANNING_COMMANDS
@@ -217,7 +217,7 @@ class RequestSubmitter:
                 self._on_outcome,
                 since=earliest_link,  # No link before it can hold a previous attempt.
                 is_divisible=len(actions) > 1,
-                is_impatient=has_client_id,
+                client_kind=ClientKind.STORE if has_client_id else ClientKind.REDIS_CLIENT,
             )
 
     def _is_coalesced(self, pending: PendingRequest) -> bool:

@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.front_end.requests.ids import RequestIDPool, new_client_id
-from multipaxos.front_end.requests.interface import Requests, must_split_pipeline
+from multipaxos.front_end.requests.interface import ClientKind, Requests, must_split_pipeline
 from multipaxos.loop.reactor import Scheduler
 from multipaxos.machines import pipelines
 from multipaxos.machines.keyed_machine import POP_LIKE_COMMANDS
@@ -151,6 +151,7 @@ class CommandCoalescer(Generic[Caller]):
             partial(self._on_outcome, request_id),
             is_divisible=len(commands) > 1,  # Whether the back end may ask us to split it.
             will_flush=True,
+            client_kind=ClientKind.REDIS_CLIENT,
         )
 
     def _on_outcome(self, request_id: RequestID, outcome: Outcome) -> None:

@@ -5,6 +5,7 @@ It is used by connections and by the I/O worker. It is implemented by each back 
 """
 
 from collections.abc import Callable
+from enum import Enum, auto
 from typing import Protocol, TypeAlias
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID
@@ -18,6 +19,15 @@ STALLED = "this server does not catch up with the others"
 NOT_A_MEMBER = "this server is not a member of the cluster"
 UNAVAILABLE_REASONS = frozenset({NO_MAJORITY, STALLED, NOT_A_MEMBER})
 """The reasons for which a back end may be cut off from the cluster."""
+
+
+class ClientKind(Enum):
+    """Whose request it is. That decides how an overloaded server treats a write."""
+
+    STORE = auto()
+    """It retries under the same request id, and tries another server if it gets no answer soon."""
+    REDIS_CLIENT = auto()
+    """It waits until its own timeout, if it has one."""
 
 
 class Requests(Protocol):
@@ -37,7 +47,7 @@ class Requests(Protocol):
         since: int | None = None,
         is_divisible: bool = False,
         will_flush: bool = False,
-        is_impatient: bool = False,
+        client_kind: ClientKind | None = None,
         on_overdue: OnOutcome | None = None,
     ) -> None:
         """
@@ -54,8 +64,8 @@ class Requests(Protocol):
         *is_divisible* says that the request is a pipeline whose commands the caller could also
         submit one by one. It may be refused as a whole: see :func:`must_split_pipeline`.
 
-        *is_impatient* says that the client soon tries another server if it gets no answer. In an
-        overload, newer requests may then overtake this one.
+        With a *client_kind*, an overloaded server may hold a write back, and let newer ones
+        overtake it.
 
         A proxy normally gives up on a request that times out. But if *on_overdue* is given, the
         proxy calls that function at the timeout, and keeps waiting for the real outcome.

@@ -11,7 +11,7 @@ from multipaxos.chain.request_queue import Request
 from multipaxos.chain.watches import WriteHistory
 from multipaxos.front_end.commands.broadcasts import NOOP_REQUEST
 from multipaxos.front_end.requests.ids import new_client_id
-from multipaxos.front_end.requests.interface import OnOutcome
+from multipaxos.front_end.requests.interface import ClientKind, OnOutcome
 from multipaxos.loop.reactor import Scheduler, Timeout
 from multipaxos.loop.time_slices import TimeSlicer
 from multipaxos.machines.state_machine import Command
@@ -103,8 +103,8 @@ class ServerRequests:
         """The callbacks that wait for each request. A retry of a request adds a second callback."""
         self._batch: list[Request] = []
         """The admitted requests that go to the protocol with the next flush."""
-        self._throttle = WriteThrottle(clock.seconds, replica.settings.retransmit_seconds)
-        self._impatient: set[RequestID] = set()
+        self._throttle = WriteThrottle(replica, clock, refuse=self._finish)
+        self._client_kinds: dict[RequestID, ClientKind] = {}
         """The requests that must pass the throttle once they are admitted."""
         self._reads: dict[RequestID, Command] = {}
         """The reads that were admitted, and that the protocol has yet to answer."""
@@ -124,7 +124,7 @@ class ServerRequests:
         since: int | None = None,
         is_divisible: bool = False,
         will_flush: bool = False,
-        is_impatient: bool = False,
+        client_kind: ClientKind | None = None,
         on_overdue: OnOutcome | None = None,  # noqa: ARG002 - a server never gives up
     ) -> None:
         """
@@ -132,11 +132,11 @@ class ServerRequests:
 
         The callback may be called before this method returns. *since* is the first link that could
         hold an earlier attempt. *is_divisible* marks a pipeline that the caller could split.
-        *is_impatient* lets the throttle hold a write back.
+        *client_kind* lets the throttle hold a write back.
         """
         self._callbacks.setdefault(request_id, []).append(on_outcome)
-        if is_impatient:
-            self._impatient.add(request_id)
+        if client_kind is not None:
+            self._client_kinds[request_id] = client_kind
         if self._trace is not None:
             self._traced[request_id] = command
             self._trace.called(request_id, command)
@@ -230,7 +230,7 @@ class ServerRequests:
         if not callbacks:
             self._callbacks.pop(request_id, None)
             self._reads.pop(request_id, None)
-            self._impatient.discard(request_id)
+            self._client_kinds.pop(request_id, None)
             if request_id in self._throttle.waiting:
                 self._release(request_id, is_answered=False)
             else:
@@ -287,13 +287,14 @@ class ServerRequests:
             request = compatible
         if is_read:
             self._reads[request_id] = command
-        if is_read or request_id not in self._impatient or self._throttle.add(request):
+        client_kind = self._client_kinds.get(request_id)
+        if is_read or client_kind is None or self._throttle.add(request, client_kind):
             self._batch.append(request)
 
     def _release(self, request_id: RequestID, *, is_answered: bool) -> None:
         """Give the places of a request that has ended to the requests that wait."""
         self.admission.release(request_id)
-        self._impatient.discard(request_id)
+        self._client_kinds.pop(request_id, None)
         self._leave_throttle(request_id, is_answered=is_answered)
 
     def _leave_throttle(self, request_id: RequestID, *, is_answered: bool) -> None:

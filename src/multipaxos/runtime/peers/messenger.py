@@ -343,6 +343,10 @@ class PeerMessenger:
             for datagram in self.encryption.encrypt(payload, receiver):
                 for address in addresses:
                     self.udp.send(datagram, receiver, address)
+        elif size <= DATAGRAM_BYTES_MAX and self._stream_sender.already_carries(
+            envelope, addresses
+        ):
+            return
         elif len(payload) <= MESSAGE_BYTES_MAX:
             # A CatchUp holds a copy of the whole state, so it makes any queued CatchUp obsolete.
             supersedes = isinstance(envelope.message, CatchUp)

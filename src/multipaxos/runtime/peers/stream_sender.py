@@ -168,11 +168,7 @@ class StreamSender:
         If not, the caller must also send the datagram, because TCP may be blocked.
         """
         receiver = envelope.receiver
-        queues = self._queues.get((receiver, False), {})
-        queue = queues.get(addresses[0])
-        connection = None
-        if queue and len(addresses) == 1:
-            connection = queue.connection
+        connection = self._connection_for_small_messages(receiver, addresses)
         if connection is None or not connection.is_recently_acked:
             # Only the newest copy waits. The others would be stale by the time that TCP works.
             duplicate = QueuedMessage(payload=payload, supersedes=True, is_duplicate=True)
@@ -183,6 +179,17 @@ class StreamSender:
         if not connection.send_directly(payload):
             self.send(QueuedMessage(payload=payload, supersedes=False), receiver, *addresses)
         return True
+
+    def already_carries(self, envelope: Envelope, addresses: Sequence[SocketAddress]) -> bool:
+        """Return whether the small *envelope* is a catch-up that need not be sent again."""
+        connection = self._connection_for_small_messages(envelope.receiver, addresses)
+        return connection is not None and connection.already_carries(envelope)
+
+    def _connection_for_small_messages(
+        self, receiver: str, addresses: Sequence[SocketAddress]
+    ) -> "SendingConnection | None":
+        queue = self._queues.get((receiver, False), {}).get(addresses[0])
+        return queue.connection if queue and len(addresses) == 1 else None
 
 
 class PeerQueue(ClientFactory):

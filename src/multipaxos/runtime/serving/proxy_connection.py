@@ -52,7 +52,7 @@ from multipaxos.front_end.logins import NO_AUTH_REQUIRED
 from multipaxos.front_end.port.audit_log import ADMIN_COMMANDS, MAY_HOLD_ADMIN_COMMANDS
 from multipaxos.front_end.port.connection import ClientConnection
 from multipaxos.front_end.port.local_replies import local_reply
-from multipaxos.front_end.requests.interface import OnOutcome
+from multipaxos.front_end.requests.interface import ClientKind, OnOutcome
 from multipaxos.front_end.requests.scripts import SCRIPT_SOURCE_TOPIC
 from multipaxos.front_end.rights import READ_ALL_KEYS, Rights
 from multipaxos.front_end.role import Role
@@ -423,7 +423,15 @@ class ProxyConnection:
         # so that its commands are sent again in smaller parts. But the pipeline may be a retry of
         # one that was already applied, so only the proxy knows whether that would be safe.
         # ``since`` is the first log index that could hold an earlier attempt.
-        requests.submit(request_id, command, answer, since=call.since, will_flush=will_flush)
+        requests.submit(
+            request_id,
+            command,
+            answer,
+            since=call.since,
+            will_flush=will_flush,
+            # A slow script would keep its place in the throttle for long.
+            client_kind=None if request.script_request else ClientKind.REDIS_CLIENT,
+        )
 
     def _finish(self, request: _ForwardedRequest, outcome: Outcome) -> None:
         self._submitted.pop(request, None)
