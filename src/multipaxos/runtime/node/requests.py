@@ -134,9 +134,10 @@ class ServerRequests:
         hold an earlier attempt. *is_divisible* marks a pipeline that the caller could split.
         *client_kind* lets the throttle hold a write back.
         """
-        self._callbacks.setdefault(request_id, []).append(on_outcome)
-        if client_kind is not None:
+        # A lone request is no overload, and is spared the throttle's work.
+        if self._callbacks and client_kind is not None:
             self._client_kinds[request_id] = client_kind
+        self._callbacks.setdefault(request_id, []).append(on_outcome)
         if self._trace is not None:
             self._traced[request_id] = command
             self._trace.called(request_id, command)
