@@ -185,6 +185,33 @@ def test_a_slow_script_does_not_shift_an_absolute_expiry(
     assert wall_clock_ms() + cluster.ask("PTTL k") == pytest.approx(expiry_ms, abs=200)
 
 
+@pytest.mark.parametrize("route", ROUTES)
+def test_a_blocked_transaction_that_may_use_the_reserve_has_one_time_of_day(
+    route: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the first write carries the allowance, which must not hide that write's timestamp."""
+    cluster = Cluster()
+    connect = client_factory(cluster, route)
+    expiry_ms = 1_900_000_000_000
+    began = cluster.reactor.seconds()
+    wall_clock_ms = lambda: int(expiry_ms - 100_000 + 1000 * (cluster.reactor.seconds() - began))  # noqa: E731
+    monkeypatch.setattr("time.time_ns", lambda: wall_clock_ms() * 10**6)
+    cluster.connect().ask("MSET", "k", 1, "other", 1, "filler", "x" * 2**20)
+    cluster.ask("MULTIPAXOS RULES SET 0 quota_mib 1")
+    cluster.run_until_serving()
+    script = "redis.call('set', 'k', redis.call('get', 'k')) -- slow"
+    send_and_advance(cluster.connect(cluster.master), ("EVAL", script, 0))
+    expiries = [("PEXPIREAT", key, expiry_ms) for key in ("k", "other")]
+
+    client = send_and_advance(connect(), ("MULTI",), *expiries, ("EXEC",))
+    cluster.run(3)
+
+    assert client.read()[-1] == [1, 1]
+    first, second = cluster.connect(cluster.master).ask_all(("PTTL", "k"), ("PTTL", "other"))
+    assert first == second
+    assert wall_clock_ms() + first == pytest.approx(expiry_ms, abs=200)
+
+
 def test_the_master_does_not_apply_a_slow_script_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """The master reuses the script's resulting state, unless another write overtook the script."""
     cluster = Cluster(uids="A")

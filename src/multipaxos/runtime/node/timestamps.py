@@ -8,11 +8,19 @@ timestamp, the key would expire late.
 
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.declaring.command_parser import NOW_KEYWORD
-from multipaxos.machines.pipelines import AT_TIME, LargeRequest, split_request
+from multipaxos.machines.keyspace.injected_arguments import inject_arguments, split_injected
+from multipaxos.machines.pipelines import (
+    AT_TIME,
+    PIPELINE_NAMES,
+    LargeRequest,
+    map_commands,
+    split_request,
+)
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.system.clock import wall_milliseconds
 
@@ -25,7 +33,16 @@ def refresh_timestamp(machine: StateMachine, command: Command) -> Command:
     preconditions = split_request(command).conditions
     if any(condition[0] == AT_TIME for condition in preconditions):
         return command  # A Lua script's writes must be applied at the time that the script saw.
-    return machine.dated(command, wall_milliseconds())  # Sets the timestamp.
+    set_timestamp = partial(_set_timestamp, machine, wall_milliseconds())
+    if command[0] in PIPELINE_NAMES:
+        return map_commands(command, set_timestamp)
+    return set_timestamp(command)
+
+
+def _set_timestamp(machine: StateMachine, now_ms: int, command: Command) -> Command:
+    # An admitted write may end with its share of the reserve, behind which the timestamp is missed.
+    client_command, injected = split_injected(command)
+    return inject_arguments(machine.dated(client_command, now_ms), injected)
 
 
 def refresh_queued_timestamps(
