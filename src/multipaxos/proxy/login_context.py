@@ -258,6 +258,7 @@ class LoginContext:
             # No server is in use, and the next one will never have heard of this client's name. So
             # there is no need to report that the name was removed.
             self._unsent_names.pop(client_state.connection_id, None)
+        self.upstream.has_named_clients = bool(self._client_names)
 
     def close(self) -> None:
         """Close the connections to the servers."""

@@ -26,6 +26,7 @@ from multipaxos.front_end.log import Log
 from multipaxos.loop.reactor import Scheduler
 
 PING_SECONDS = 0.2
+"""The time between two pings, unless the proxy is idle."""
 PING_TIMEOUT_SECONDS = 1.2
 """
 The usual time allowed for answering a ping. A server that takes longer may be frozen, so the proxy
@@ -151,7 +152,7 @@ class ServerConnection:
         since the server last answered a ping.
         """
         self._next_ping_at = -inf
-        """When to send the next ping, or to connect again."""
+        """The earliest time for the next regular ping, or for connecting again."""
         self.not_preferred_until = -inf
         """
         The proxy normally prefers the master. Until this time, it does not give this server that
@@ -180,6 +181,11 @@ class ServerConnection:
         return self._environment.clock.seconds() > self._ping_deadline
 
     @property
+    def is_prompt_master(self) -> bool:
+        """Whether the server was the master at the last ping, and no ping awaits its answer."""
+        return self.status is not None and self.status.is_master and self._ping_deadline == inf
+
+    @property
     def has_wrong_chain(self) -> bool:
         """Whether the server has a different chain from the one that the proxy must use."""
         expected_chain = self._environment.servers.chain
@@ -204,13 +210,14 @@ class ServerConnection:
             return "it has the data of another cluster: restart the proxy only if its own is gone"
         return UNRESPONSIVE if self.is_unresponsive else self.status.why_not
 
-    def tick(self) -> None:
-        """Connect or send a ping, if it is time for that."""
+    def tick(self, ping_seconds: float) -> None:
+        """Connect or send a ping, if it is time. A usable server is pinged every *ping_seconds*."""
         now = self._environment.clock.seconds()
         if now > self._ping_deadline + PING_OVERDUE_SECONDS_MAX:
             self.is_login_refused = False
             self.close(UNRESPONSIVE)
-        if now >= self._next_ping_at:
+        delay_seconds = 0 if self.why_unusable else ping_seconds - PING_SECONDS
+        if now >= self._next_ping_at + delay_seconds:
             self.ping()
 
     def ping(self) -> None:

@@ -23,6 +23,7 @@ from multipaxos.front_end.commands.proxy_protocol import (
 from multipaxos.front_end.requests.interface import NO_MAJORITY, UNAVAILABLE_REASONS
 from multipaxos.loop.reactor import Timeout
 from multipaxos.proxy.server_connection import (
+    PING_SECONDS,
     Credentials,
     ProxyEnvironment,
     ServerConnection,
@@ -36,6 +37,14 @@ from multipaxos.thresholds import (
 )
 
 TICK_SECONDS = 0.1
+IDLE_PING_SECONDS = 2.0
+"""
+The time between pings to the master while no client depends on it.
+
+These pings keep the proxy's readiness and its users' rights up to date.
+"""
+STANDBY_PING_SECONDS = 10.0
+"""The time between pings to the other servers, while the master answers and has no requests."""
 AVOID_SERVER_SECONDS = 1.0
 """How long the proxy avoids a server that was unable to serve a call, if another can be used."""
 NOT_PREFERRED_SECONDS = 10.0
@@ -143,6 +152,8 @@ class Upstream:
         The calls that have no outcome yet, by number, except for those that wait in ``_window`` or
         ``_queued``.
         """
+        self.has_named_clients = False
+        """Whether the server in use must list clients of this proxy in CLIENT LIST."""
         self.retries = 0
         self.timeouts = 0
         self._socket: ServerSocket | None = None
@@ -330,6 +341,7 @@ class Upstream:
         removed = [server for server in self.connections if server not in members]
         for server in removed:
             self.connections.pop(server).close("it is no longer a member")
+        current_seconds, standby_seconds = self._ping_intervals()
         for server in members:
             if server not in self.connections:
                 self.connections[server] = ServerConnection(
@@ -339,9 +351,24 @@ class Upstream:
                     on_answer=self._on_answer,
                     on_change=self._choose_server,
                 )
-            self.connections[server].tick()
+            connection = self.connections[server]
+            connection.tick(current_seconds if connection is self.current else standby_seconds)
         self._choose_server()
         self._retry_or_give_up()
+
+    def _ping_intervals(self) -> tuple[float, float]:
+        """
+        Return the seconds between pings to the server in use, and between pings to the others.
+
+        The intervals count from the last ping. So after a rest, the first tick that finds a request
+        or an unanswered ping asks all servers, and their answers reveal a new master.
+        """
+        has_master = self.current is not None and self.current.is_prompt_master
+        if not has_master or self.why_unavailable or self.pending_request_count or self._to_retry:
+            return PING_SECONDS, PING_SECONDS
+        if self.calls or self.has_named_clients:
+            return PING_SECONDS, STANDBY_PING_SECONDS
+        return IDLE_PING_SECONDS, STANDBY_PING_SECONDS
 
     def _choose_server(self) -> None:
         """Switch to the best server that can be used, or note why there is none."""
@@ -447,6 +474,8 @@ class Upstream:
             return
         if isinstance(outcome, Refused) or outcome.code is Code.NOT_PROPOSED:
             call.unresolved_attempts -= 1
+        if outcome.code is Code.NOT_PROPOSED:
+            self._ping()  # The next attempt must name a newer link than an idle proxy knows.
         is_temporary = outcome.code in RETRYABLE_CODES or outcome.reason in UNAVAILABLE_REASONS
         # Even if this attempt at a write was refused, an earlier attempt with the same id may still
         # take effect. In that case the outcome is in doubt, so the write is retried.
