@@ -84,6 +84,21 @@ def test_nothing_is_evicted_if_the_server_cannot_tell_the_size(cache):
     assert cache.ask("DBSIZE") == 1000
 
 
+def test_a_cache_is_checked_rarely_until_its_size_changes(cache):
+    evictor = Evictor(database=1, bytes_max=300_000, cursor=0)
+    pipeline = cache.connect()
+
+    def next_pause():
+        assert evictor.evict_some(pipeline) is None
+        return evictor.pause_seconds
+
+    pauses_at_rest = [next_pause() for _ in range(6)]
+    cache.ask("SET", "new", "value")
+
+    assert pauses_at_rest == [0.2, 0.4, 0.8, 1.6, 2.5, 2.5]
+    assert next_pause() == 0.2
+
+
 OVERSIZED_WRITES = {
     "barely": ("SET", "huge", "x" * 200_001),
     "by far": ("SET", "huge", "x" * 2_000_000),

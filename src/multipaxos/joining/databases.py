@@ -25,7 +25,8 @@ from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
 
-POLL_SECONDS = 0.2
+STANDBY_SECONDS = 1.0
+"""How often a process tries to take the turn that another process has."""
 RETRY_SECONDS = 0.5
 FIRST_EVICTION_DELAY_SECONDS = 3.0
 """How long a new cache waits once it has reached the cluster, so that claims arrive first."""
@@ -192,7 +193,7 @@ class EvictionThread(DatabaseThread):
         turn = _current_turn()
         self._locks.open()
         if not self._locks.try_lock(turn):
-            self._sleep(POLL_SECONDS)
+            self._sleep(STANDBY_SECONDS)
             return
         try:
             self._evict_during(turn)
@@ -206,7 +207,7 @@ class EvictionThread(DatabaseThread):
                 self._failing_since = None
                 if evicted_count is None:
                     self._report()
-                    self._sleep(POLL_SECONDS)
+                    self._sleep(self._evictor.pause_seconds)
                 else:
                     self._unreported_keys += evicted_count
 

@@ -16,6 +16,10 @@ from multipaxos.joining.claims import check_unclaimed, run_unless_claimed
 from multipaxos.joining.proxy_connection import Pipeline
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES
 
+PAUSE_SECONDS_MIN = 0.2
+"""The time between two checks of a cache whose size changes."""
+PAUSE_SECONDS_MAX = 2.5
+"""The pause doubles up to this while the size stays the same, because each check costs traffic."""
 KEYS_PER_ROUND_MAX = 8000
 """The most keys in one DEL. With far fewer, eviction could not keep up with many writers."""
 EXTRA_EVICTION_FRACTION = 0.02
@@ -67,6 +71,9 @@ class Evictor:
         self._database = database
         self._bytes_max = bytes_max
         self._cursor = cursor
+        self._last_usage: CacheUsage | None = None
+        self.pause_seconds = PAUSE_SECONDS_MIN
+        """How long to wait after a round that has found the database small enough."""
 
     def evict_some(self, pipeline: Pipeline) -> int | None:
         """
@@ -75,6 +82,7 @@ class Evictor:
         Raises ConfigError if the database is claimed, or if the server is too old.
         """
         usage = self._read_usage(pipeline)
+        self._adjust_pause(usage)
         excess_bytes = usage.size - self._bytes_max
         if excess_bytes <= 0:
             return None
@@ -94,6 +102,13 @@ class Evictor:
             if self._read_usage(pipeline).size <= self._bytes_max:
                 return None  # Another replica has evicted enough during the search.
         return _delete(pipeline, victims)
+
+    def _adjust_pause(self, usage: CacheUsage) -> None:
+        if usage == self._last_usage:
+            self.pause_seconds = min(2 * self.pause_seconds, PAUSE_SECONDS_MAX)
+        else:
+            self.pause_seconds = PAUSE_SECONDS_MIN
+        self._last_usage = usage
 
     def _read_usage(self, pipeline: Pipeline) -> CacheUsage:
         (info,) = pipeline(("INFO", "keyspace", "memory", "multipaxos"))
