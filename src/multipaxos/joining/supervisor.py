@@ -50,6 +50,8 @@ from multipaxos.system.native import native
 from multipaxos.system.threads import gevent_safe_sleep_function
 
 POLL_SECONDS = 0.25
+STANDBY_POLL_SECONDS = 1.0
+"""The interval in the processes that leave the close watch to the one that forwards the log."""
 STOP_POLLS = 1000
 STOP_POLL_SECONDS = 0.01
 LOOKUP_SECONDS = 1.0
@@ -228,8 +230,13 @@ class Supervisor:
                 self._problem = f"this replica runs no server: {error}"
                 is_process_specific = not isinstance(error, ConfigError)
                 self._log_once(logging.WARNING, self._problem, from_any_process=is_process_specific)
-            sleep(POLL_SECONDS)
+            sleep(self._poll_seconds())
         self._running_thread_tokens.discard(token)
+
+    def _poll_seconds(self) -> float:
+        # While the server is down, each process must see every restart, so that all back off.
+        is_settled = self._has_server or isinstance(self._local_entry, ClientOnly)
+        return STANDBY_POLL_SECONDS if is_settled and not self._is_log_forwarder else POLL_SECONDS
 
     def _poll(self) -> None:
         try:
