@@ -5,9 +5,11 @@ import os
 import socket
 import subprocess
 import urllib.request
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
+from benchmarks.rivals.hosts import Host
 from benchmarks.rivals.network import FAR, NEAR
 from benchmarks.rivals.system import (
     LOOPBACK,
@@ -21,7 +23,7 @@ from benchmarks.rivals.system import (
 from typing_extensions import override
 
 from multipaxos.instruments.bench.child_process import LoadProcess
-from multipaxos.instruments.bench.plan import LoadPlan
+from multipaxos.instruments.bench.plan import Endpoint, LoadPlan
 from multipaxos.instruments.cli.server_harness import free_ports, wait_until
 
 DEBIAN_GOPATH = "/usr/share/gocode"
@@ -34,17 +36,28 @@ class Etcd(SubprocessSystem):
 
     name: ClassVar = "etcd"
 
-    def __init__(self, directory: Path, *, load_program: Path, is_distant: bool = False) -> None:
-        """If *is_distant*, peer traffic takes the delayed route from FAR to NEAR in network.py."""
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        load_program: Path,
+        is_distant: bool = False,
+        hosts: Sequence[Host] = (),
+    ) -> None:
+        """
+        Prepare three servers on loopback, or one on each of three *hosts*.
+
+        If *is_distant*, peer traffic takes the delayed route from FAR to NEAR in network.py.
+        """
         require("etcd", package="etcd-server")
         super().__init__(directory)
         self._load_program = load_program
-        self._near, self._far = (NEAR, FAR) if is_distant else (LOOPBACK, LOOPBACK)
+        self._is_distant = is_distant
         names = ("etcd-A", "etcd-B", "etcd-C")
         ports = iter(free_ports(2 * len(names), socket.SOCK_STREAM))
-        self._clients = {name: next(ports) for name in names}
-        self._peers = {name: next(ports) for name in names}
-        self.endpoints = {name: (LOOPBACK, port) for name, port in self._clients.items()}
+        self._hosts = dict(zip(names, hosts, strict=False))
+        self.endpoints = {name: (self._address(name), next(ports)) for name in names}
+        self._peer_ports = {name: next(ports) for name in names}
 
     @classmethod
     @override
@@ -53,17 +66,16 @@ class Etcd(SubprocessSystem):
 
     @override
     def start(self) -> None:
-        cluster = ",".join(f"{name}={_url(port, self._far)}" for name, port in self._peers.items())
-        for name in self._clients:
-            client = _url(self._clients[name])
-            peer = self._peers[name]
+        cluster = ",".join(f"{name}={self._peer_url(name, FAR)}" for name in self.endpoints)
+        for name, endpoint in self.endpoints.items():
+            client = _url(*endpoint)
             options = {
                 "name": name,
                 "data-dir": str(self.directory / name),
                 "listen-client-urls": client,
                 "advertise-client-urls": client,
-                "listen-peer-urls": _url(peer, self._near),
-                "initial-advertise-peer-urls": _url(peer, self._far),
+                "listen-peer-urls": self._peer_url(name, NEAR),
+                "initial-advertise-peer-urls": self._peer_url(name, FAR),
                 "initial-cluster": cluster,
                 "initial-cluster-state": "new",
                 # It prints a line for each slow request, which would cost it time.
@@ -72,7 +84,10 @@ class Etcd(SubprocessSystem):
             arguments = [
                 word for option, value in options.items() for word in (f"--{option}", value)
             ]
-            self.children[name] = ChildProcess(["etcd", *arguments], self.directory / f"{name}.log")
+            program = ["etcd", *arguments]
+            if name in self._hosts:
+                program = self._hosts[name].command(program)
+            self.children[name] = ChildProcess(program, self.directory / f"{name}.log")
         self.leader_name()
 
     @override
@@ -87,9 +102,16 @@ class Etcd(SubprocessSystem):
     def load_process(self, plan: LoadPlan) -> LoadProcess:
         return LoadProcess(plan, [str(self._load_program)])
 
+    def _address(self, name: str) -> str:
+        return self._hosts[name].address if self._hosts else LOOPBACK
+
+    def _peer_url(self, name: str, distant_address: str) -> str:
+        address = distant_address if self._is_distant else self._address(name)
+        return _url(address, self._peer_ports[name])
+
     def _leader(self) -> str | None:
-        for name, port in self._clients.items():
-            status = _status(port)
+        for name, endpoint in self.endpoints.items():
+            status = _status(endpoint)
             if status and status.get("leader", "0") == status["header"]["member_id"]:
                 return name
         return None
@@ -117,12 +139,12 @@ def build_load(directory: Path) -> Path:
     return program
 
 
-def _url(port: int, host: str = LOOPBACK) -> str:
+def _url(host: str, port: int) -> str:
     return f"http://{host}:{port}"
 
 
-def _status(port: int) -> dict[str, Any] | None:
-    address = f"{_url(port)}/v3/maintenance/status"
+def _status(endpoint: Endpoint) -> dict[str, Any] | None:
+    address = f"{_url(*endpoint)}/v3/maintenance/status"
     request = urllib.request.Request(address, data=b"{}")  # noqa: S310 - it is our own
     try:
         with urllib.request.urlopen(request, timeout=STATUS_SECONDS_MAX) as reply:  # noqa: S310

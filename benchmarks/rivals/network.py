@@ -43,12 +43,12 @@ class NetworkError(click.ClickException):
 def enter_network_namespace() -> None:
     """Re-execute this program in a network namespace, to leave the host's network untouched."""
     if ISOLATED in os.environ:
-        _run("ip link set lo up")
+        run_network_command("ip link set lo up")
         return
     if not (shutil.which("unshare") and shutil.which("ip") and os.access(TUN, os.W_OK)):
         raise NetworkError(f"A round trip needs Linux, {TUN}, and the programs unshare and ip.")
     unshare = "unshare --net" if os.geteuid() == 0 else "unshare --net --map-root-user"
-    _run(f"{unshare} true")
+    run_network_command(f"{unshare} true")
     # No proxy can be reached from there, and etcd would send its peers' traffic to one.
     environment = {k: v for k, v in os.environ.items() if not k.lower().endswith("_proxy")}
     program = [*unshare.split(), sys.executable, *sys.argv]
@@ -67,17 +67,20 @@ def added_latency(round_trip_seconds: float) -> Iterator[None]:
         assert relay.stdout is not None
         if not relay.stdout.readline():
             raise NetworkError("The relay did not start.")
-        _run(f"ip address add {NEAR} peer {FAR} dev {DEVICE}")
-        _run(f"ip link set {DEVICE} mtu {PACKET_BYTES_MAX} txqueuelen 10000 up")
+        run_network_command(f"ip address add {NEAR} peer {FAR} dev {DEVICE}")
+        run_network_command(f"ip link set {DEVICE} mtu {PACKET_BYTES_MAX} txqueuelen 10000 up")
         yield
 
 
 def limit_rate(megabits: float) -> None:
     """Let all servers share *megabits* a second, behind a queue of 100 ms. Needs added_latency."""
-    _run(f"tc qdisc replace dev {DEVICE} root tbf rate {megabits}mbit burst 16k latency 100ms")
+    run_network_command(
+        f"tc qdisc replace dev {DEVICE} root tbf rate {megabits}mbit burst 16k latency 100ms"
+    )
 
 
-def _run(command: str) -> None:
+def run_network_command(command: str) -> None:
+    """Run *command*, which is split at its spaces. Raises NetworkError."""
     completed = subprocess.run(command.split(), capture_output=True, text=True, check=False)  # noqa: S603
     if completed.returncode:
         raise NetworkError(f"'{command}' failed: {completed.stderr.strip()}")

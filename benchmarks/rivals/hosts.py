@@ -1,0 +1,58 @@
+"""Hosts on one Linux machine: network namespaces on a bridge, which count their own traffic."""
+
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks.rivals.network import run_network_command
+
+SUBNET = "198.51.100"
+BRIDGE = "bridge0"
+SENT_BYTES_COLUMN = 8
+"""Of an interface's line in /proc/net/dev."""
+
+
+class Host(NamedTuple):
+    """A network namespace with one *address*. It lives as long as the process *pid*."""
+
+    address: str
+    pid: int
+
+    def command(self, program: Sequence[str]) -> list[str]:
+        """Return a command that runs *program* on this host."""
+        return ["nsenter", "--target", str(self.pid), "--net", *program]
+
+    def sent_bytes(self) -> int:
+        """Return how much this host has sent to the others, with all headers."""
+        interfaces = Path(f"/proc/{self.pid}/net/dev").read_text(encoding="utf-8")
+        return int(interfaces.partition("eth0:")[2].split()[SENT_BYTES_COLUMN])
+
+
+@contextmanager
+def bridged_hosts(count: int) -> Iterator[list[Host]]:
+    """Yield *count* hosts, which this process can reach. Call enter_network_namespace first."""
+    run_network_command(f"ip link add {BRIDGE} up type bridge")
+    run_network_command(f"ip address add {SUBNET}.254/24 dev {BRIDGE}")
+    with ExitStack() as stack:
+        yield [stack.enter_context(_host(number)) for number in range(1, count + 1)]
+
+
+@contextmanager
+def _host(number: int) -> Iterator[Host]:
+    program = ["unshare", "--net", "sh", "-c", "echo ready; exec cat"]
+    with subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:  # noqa: S603
+        assert process.stdout is not None
+        process.stdout.readline()
+        host = Host(f"{SUBNET}.{number}", process.pid)
+        cable = f"cable{number}"
+        run_network_command(f"ip link add {cable} type veth peer name eth0 netns {host.pid}")
+        run_network_command(f"ip link set {cable} master {BRIDGE} up")
+        for step in (
+            f"address add {host.address}/24 dev eth0",
+            "link set eth0 up",
+            "link set lo up",
+        ):
+            run_network_command(" ".join(host.command(["ip", step])))
+        yield host
