@@ -223,7 +223,7 @@ def _online_replicas(primary: str) -> int:
 def _store_in_redis(client: redis.Redis, writes: Sequence[Write]) -> None:
     pipeline = client.pipeline(transaction=False)
     for write in writes:
-        pipeline.execute_command(*write)
+        pipeline.execute_command(*write)  # type: ignore[no-untyped-call]
     pipeline.execute()
 
 

@@ -9,7 +9,18 @@ import os
 import signal
 import sys
 import time
+from contextlib import suppress
 from datetime import datetime
+
+import redis
+from django.conf import settings
+from django.core.cache import cache
+from django.core.wsgi import get_wsgi_application
+
+from multipaxos import MultipaxosError, join, redis_url
+from multipaxos.django import schedule, store
+from multipaxos.django.sessions import SessionStore
+from multipaxos.recipes import Schedule
 
 WORKERS = 4
 READY = "ready\n"
@@ -26,26 +37,18 @@ def _cron_in_half_a_day() -> str:
 
 
 def _use_redis_url() -> object:
-    import redis  # noqa: PLC0415 - as under gunicorn, each worker imports after the fork
-
-    from multipaxos import join, redis_url  # noqa: PLC0415
-    from multipaxos.recipes import Schedule  # noqa: PLC0415
-
-    store = join(timeout_seconds=START_SECONDS_MAX)
-    store.set("seat", "Ada")
-    urls = [redis_url(store, database=1, cache_mib=64)]
-    urls += [redis_url(store, database=database) for database in (2, 3)]
+    joined = join(timeout_seconds=START_SECONDS_MAX)
+    joined.set("seat", "Ada")
+    urls = [redis_url(joined, database=1, cache_mib=64)]
+    urls += [redis_url(joined, database=database) for database in (2, 3)]
     clients = [redis.Redis.from_url(url, socket_timeout=None) for url in urls]
     for client in clients:
         client.set("key", "value")
-    Schedule(store, key="report", cron=_cron_in_half_a_day()).start(_report)
+    Schedule(joined, key="report", cron=_cron_in_half_a_day()).start(_report)
     return clients
 
 
 def _use_django() -> object:
-    from django.conf import settings  # noqa: PLC0415
-    from django.core.wsgi import get_wsgi_application  # noqa: PLC0415
-
     settings.configure(
         SECRET_KEY=os.environ["MULTIPAXOS_SECRET"],
         TIME_ZONE="UTC",
@@ -54,19 +57,14 @@ def _use_django() -> object:
         CACHES={"default": {"BACKEND": "multipaxos.django.Cache"}},
         SESSION_ENGINE="multipaxos.django.sessions",
     )
-    from django.core.cache import cache  # noqa: PLC0415
-
-    from multipaxos.django import schedule, store  # noqa: PLC0415
-    from multipaxos.django.sessions import SessionStore  # noqa: PLC0415
-
     schedule(key="report", cron=_cron_in_half_a_day())(_report)
     application = get_wsgi_application()
     store.set("seat", "Ada", timeout_seconds=START_SECONDS_MAX)
     cache.get_or_set("key", "value")
-    session = SessionStore()
-    session["seat"] = "7F"
-    session.save()
-    return application
+    while True:
+        with suppress(MultipaxosError):  # A busy machine can exceed the sessions' short timeout.
+            SessionStore().create()
+            return application
 
 
 if __name__ == "__main__":
