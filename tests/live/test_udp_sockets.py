@@ -23,7 +23,6 @@ from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.receiving import DropReason
-from multipaxos.runtime.peers.stream_sender import WAITING_BYTES_MAX
 from multipaxos.runtime.ports import NotStartedError
 
 pytestmark = pytest.mark.live
@@ -218,7 +217,7 @@ def test_the_queue_for_a_peer_that_does_not_read_is_bounded(
             return bool(connections)
 
         either_pair.run_until(is_connected)
-        for number in range(WAITING_BYTES_MAX // (30 * MEBIBYTE) + 3):
+        for number in range(5):  # The queue has room for two.
             other = promise_message(30 * MEBIBYTE + number)
             forwarded = replace(catch_up_message(30 * MEBIBYTE), message=other)
             either_pair.servers["A"].send(forwarded)

@@ -238,7 +238,6 @@ def test_a_newer_catch_up_replaces_one_that_waits() -> None:
     assert server.dropped == []
 
 
-@pytest.mark.slow
 def test_the_queue_for_a_peer_that_does_not_read_is_bounded() -> None:
     server = MessengerHarness()
     server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, 0)))
@@ -256,8 +255,25 @@ def test_the_queue_for_a_peer_that_does_not_read_is_bounded() -> None:
         encode_envelope(envelope_from_a(accept_message(MEBIBYTE, sequence)))
         for sequence in range(count - queued_count + 1, count + 1)
     ]
-    assert queued_count == stream_sender.WAITING_BYTES_MAX // len(sent[-1])
+    assert queued_count == 17
     assert server.dropped[0][0].startswith("B is too slow: a message of 10")
+
+
+def test_two_messages_above_the_limit_of_the_queue_wait_beside_smaller_ones(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(stream_sender, "WAITING_BYTES_MAX", MEBIBYTE)
+    sizes = [MEBIBYTE, 2 * MEBIBYTE, MEBIBYTE // 4, 3 * MEBIBYTE, MEBIBYTE // 4]
+    envelopes = [envelope_from_a(accept_message(size, n)) for n, size in enumerate(sizes)]
+    server = MessengerHarness()
+    server.messenger.send(envelopes[0])
+    connection = server.last_attempt.succeed()
+
+    for envelope in envelopes[1:]:
+        server.messenger.send(envelope)
+
+    assert read_frames(connection.drain()) == [*map(encode_envelope, envelopes)]
+    assert server.dropped == []
 
 
 def test_a_stalled_connection_is_dropped() -> None:

@@ -26,15 +26,19 @@ from multipaxos.runtime.peers.encryption import PeerEncryption
 from multipaxos.runtime.peers.frames import (
     ACK_BYTE,
     DATAGRAM_BYTES_MAX,
-    MESSAGE_BYTES_MAX,
     length_prefix,
 )
 from multipaxos.runtime.peers.receiving import DropReason, MessageReceiver
 from multipaxos.runtime.peers.resolver import SocketAddress
 from multipaxos.runtime.peers.stale_messages import RepeatedCatchUpFilter
 
-WAITING_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
-"""The most bytes of large messages queued per peer: enough for two of the maximum size."""
+WAITING_BYTES_MAX = 16 * 2**20
+"""
+The most bytes of large messages queued per peer, not counting the two largest.
+
+So messages of any size get through, but a stalled peer costs little memory. A peer that has missed
+more than this catches up in another way.
+"""
 SHORT_WAITING_BYTES_MAX = 4 * 2**20
 """
 The most bytes of small messages queued per peer. It equals the size of the UDP socket's buffer.
@@ -209,7 +213,7 @@ class PeerQueue(ClientFactory):
         self.reactor = sender.reactor
         self._sender = sender
         self._peer = peer
-        self._waiting_bytes_max = WAITING_BYTES_MAX if is_large else SHORT_WAITING_BYTES_MAX
+        self._is_large = is_large
         has_fallback = not (is_large or sender.tcp_only)
         self.unacknowledged_seconds = UDP_FALLBACK_SECONDS if has_fallback else STALL_SECONDS_MAX
         self._address = address
@@ -286,8 +290,14 @@ class PeerQueue(ClientFactory):
         in_flight = self.connection.in_flight if self.connection is not None else []
         return message in self._waiting or message in in_flight
 
+    def _is_over_limit(self) -> bool:
+        if not self._is_large:
+            return self._waiting_bytes > SHORT_WAITING_BYTES_MAX
+        sizes = sorted(sum(map(len, (each.payload, *each.encrypted))) for each in self._waiting)
+        return sum(sizes[:-2]) > WAITING_BYTES_MAX
+
     def _drop_oldest(self) -> None:
-        while self._waiting_bytes > self._waiting_bytes_max:
+        while self._is_over_limit():
             oldest = next(iter(self._waiting))
             self._remove(oldest)
             if oldest.is_duplicate:
