@@ -24,7 +24,9 @@ class SaveThread:
 
     def wait(self) -> float:
         """Block until the save has ended; return the seconds it took, or raise its exception."""
-        return self._running.result()
+        running = self._running
+        del self._running  # It refers to *on_done*, and so to a state that will soon be outdated.
+        return running.result()
 
     def close(self) -> None:
         """End the thread."""
