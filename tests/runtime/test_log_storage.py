@@ -409,11 +409,14 @@ def test_a_new_version_of_a_users_machine_leaves_no_links_to_replay(
     assert record_kinds(files.read(LOG_PATH)).count(b"save") == saves
 
 
-def test_a_checkpoint_of_flushed_keys_is_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("keys, length", [(11_000, 99), (100, 99_000)])
+def test_a_checkpoint_of_flushed_keys_is_abandoned(
+    monkeypatch: pytest.MonkeyPatch, keys: int, length: int
+) -> None:
     """The checkpoint would keep the old entries alive, and then free them all in one step."""
     monkeypatch.setattr(LogStorage, "_is_checkpoint_due", lambda *_: True)
     files = SimulatedFileSystem()
-    entries = Map({str(n): "v" * 99 for n in range(11_000)})
+    entries = Map({str(n): "v" * length for n in range(keys)})
     save = Save(state=replace(initial_state(), snapshot=Snapshot(value=entries)))
     with open_storage(files) as storage:
         storage.save(save)

@@ -14,9 +14,8 @@ from typing import ClassVar
 from typing_extensions import override
 
 from multipaxos.chain.effects import Save
-from multipaxos.chain.links import DecidedLink, DurableState
+from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
 from multipaxos.machines.chunking import count_arguments
-from multipaxos.machines.state_machine import State
 from multipaxos.runtime.storage.base import (
     TEMPORARY_SUFFIX,
     FileStorage,
@@ -53,6 +52,8 @@ The storage does its bookkeeping at least this many times between two checkpoint
 Bookkeeping means updating the list of recently decided log entries, and testing whether a
 checkpoint is due. Doing that in every save would delay each Paxos reply.
 """
+ABANDONED_BYTES_MIN = 8 * 2**20
+"""An unfinished checkpoint is not begun anew to free less memory than this."""
 
 
 @dataclass(slots=True)
@@ -62,8 +63,8 @@ class _NextFile:
     writer: RecordWriter
     checkpoint: Iterator[Record]
     """The records of the checkpoint that are still to be written."""
-    value: State
-    """The state machine's state that the checkpoint holds."""
+    snapshot: Snapshot
+    """What the checkpoint holds. It stays in memory until the file is complete."""
     saves: deque[bytes] = field(default_factory=deque)
     """The records of the saves made since the checkpoint began. They follow it in the new file."""
     checkpoint_size: int = 0
@@ -227,7 +228,7 @@ class LogStorage(FileStorage):
             saves_size = writer.size + self._replay_penalty_bytes - self._checkpoint_size
             if self._is_checkpoint_due(saves_size):
                 self._begin_next_file(save.state, saves)
-        elif is_mostly_deleted(self._next_file.value, save.state.snapshot.value):
+        elif _has_mostly_gone(self._next_file.snapshot, save.state.snapshot):
             self._begin_next_file(save.state, saves)
         else:
             self._next_file.saves.append(payload)
@@ -282,7 +283,7 @@ class LogStorage(FileStorage):
             self.sessions_max,
         )
         writer = RecordWriter(self._create_temporary())
-        self._next_file = _NextFile(writer, checkpoint, state.snapshot.value)
+        self._next_file = _NextFile(writer, checkpoint, state.snapshot)
         self._arguments_to_replay = self._replay_penalty_bytes = self._bookkeeping_at = 0
         return self._next_file
 
@@ -311,3 +312,11 @@ class LogStorage(FileStorage):
             next_file.writer.file.close()
             with suppress(OSError):  # If this fails, the next checkpoint removes the file.
                 self.files.remove(self._suffixed_path(TEMPORARY_SUFFIX))
+
+
+def _has_mostly_gone(old: Snapshot, new: Snapshot) -> bool:
+    """Return whether *old* keeps far more entries or bytes in memory than *new* needs."""
+    return (
+        is_mostly_deleted(old.value, new.value)
+        or old.tally().bytes > 2 * new.tally().bytes + ABANDONED_BYTES_MIN
+    )
