@@ -13,6 +13,7 @@ import pytest
 from immutables import Map
 from twisted.internet.task import Clock
 
+from multipaxos.loop import garbage_collection
 from multipaxos.loop.garbage_collection import (
     BUSY_INTERVAL_SECONDS,
     FREE_AFTER_SECONDS,
@@ -22,6 +23,7 @@ from multipaxos.loop.garbage_collection import (
     THRESHOLDS_WHILE_LARGE,
     YOUNG_INTERVAL_SECONDS,
     GcScheduler,
+    HeapTrimmer,
     free_gradually,
 )
 
@@ -140,3 +142,30 @@ def test_a_dropped_state_is_freed_in_small_steps() -> None:
 
     assert reference_counts[0] - reference_counts[-1] == 20_000
     assert max(before - after for before, after in pairwise(reference_counts)) < 500
+
+
+@pytest.mark.parametrize(
+    "resident_mib, state_mib, seconds",
+    [
+        (200, 128, [300, 600]),
+        (300, 228, [300, 600]),
+        (200, 1, [20, 25, 35, 55, 95, 175, 335, 635]),
+        (330, 128, [20, 25, 35, 55, 95, 175, 335, 635]),
+    ],
+    ids=["idle", "growth", "deletion", "catch-up"],
+)
+def test_the_heap_is_trimmed_rarely_unless_memory_has_become_free(
+    monkeypatch: pytest.MonkeyPatch, resident_mib: int, state_mib: int, seconds: list[int]
+) -> None:
+    mib = {"resident": 200, "state": 128}
+    trimmed: list[float] = []
+    clock = Clock()
+    monkeypatch.setattr(garbage_collection, "resident_bytes", lambda: mib["resident"] * 2**20)
+    monkeypatch.setattr(garbage_collection, "trim_heap", lambda: trimmed.append(clock.seconds()))
+    HeapTrimmer(clock, lambda: mib["state"] * 2**20).start()
+    clock.pump([MEMORY_CHECK_SECONDS] * 3)
+
+    mib.update(resident=resident_mib, state=state_mib)
+    clock.pump([MEMORY_CHECK_SECONDS] * 130)
+
+    assert trimmed == seconds

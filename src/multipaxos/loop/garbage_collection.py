@@ -19,6 +19,7 @@ from functools import partial
 from math import inf
 
 from multipaxos.loop.reactor import Scheduler
+from multipaxos.system.memory import resident_bytes, trim_heap
 
 LARGE_STATE_KEYS = 50_000
 """
@@ -50,6 +51,12 @@ FREE_AFTER_SECONDS = 1.0
 The delay before an old copy of the server's data begins to be freed piece by piece. The delay gives
 other code time to drop its references to that copy.
 """
+TRIM_BYTES_MIN = 8 * 2**20
+"""The heap is trimmed at once if the memory beyond the state's size has grown by this much."""
+TRIM_STATE_FRACTION = 1 / 8
+"""That threshold rises by this fraction of the state's size, because a large heap trims slowly."""
+TRIM_INTERVAL_SECONDS_MAX = 300.0
+"""The longest time between two trims."""
 
 
 def free_gradually(clock: Scheduler, state: object) -> None:
@@ -142,3 +149,39 @@ class GcScheduler:
             gc.collect(2)
             self._fewest_blocks_per_key = inf
             self._most_keys = 0
+
+
+class HeapTrimmer:
+    """
+    Gives free memory back to the system, for the application that shares the server's container.
+
+    The heap is trimmed when the process holds much more beyond its state than before, as after a
+    deletion or a catch-up. Old data may stay in use for a while, so further trims follow. They come
+    at growing intervals, because each visits every free block and stalls the server meanwhile.
+    """
+
+    def __init__(self, clock: Scheduler, state_bytes: Callable[[], int]) -> None:
+        """Watch this process. *state_bytes* returns the size of the state."""
+        self._clock = clock
+        self._state_bytes = state_bytes
+        self._least_overhead_bytes = inf
+        """The least memory beyond the state's size since the intervals last began anew."""
+        self._interval_seconds = TRIM_INTERVAL_SECONDS_MAX
+        self._trim_at = clock.seconds() + TRIM_INTERVAL_SECONDS_MAX
+
+    def start(self) -> None:
+        """Check the memory now and regularly."""
+        self._clock.callLater(MEMORY_CHECK_SECONDS, self.start)
+        now = self._clock.seconds()
+        state_bytes = self._state_bytes()
+        overhead_bytes = resident_bytes() - state_bytes
+        growth_bytes = overhead_bytes - self._least_overhead_bytes
+        if growth_bytes > TRIM_BYTES_MIN + TRIM_STATE_FRACTION * state_bytes:
+            self._least_overhead_bytes = overhead_bytes
+            self._interval_seconds = MEMORY_CHECK_SECONDS
+            self._trim_at = now
+        self._least_overhead_bytes = min(self._least_overhead_bytes, overhead_bytes)
+        if now >= self._trim_at:
+            trim_heap()
+            self._trim_at = now + self._interval_seconds
+            self._interval_seconds = min(2 * self._interval_seconds, TRIM_INTERVAL_SECONDS_MAX)

@@ -15,7 +15,7 @@ from multipaxos.composition import describe_strategies
 from multipaxos.configuration.advice import add_options_to_commands
 from multipaxos.configuration.cluster_key import fingerprints_of
 from multipaxos.configuration.config import ConfigError
-from multipaxos.loop.garbage_collection import GcScheduler
+from multipaxos.loop.garbage_collection import GcScheduler, HeapTrimmer
 from multipaxos.loop.lean_reactor import import_reactor
 from multipaxos.loop.timers import use_monotonic_clock
 from multipaxos.loop.worker_thread import GIL_SWITCH_SECONDS, is_worker_running
@@ -168,6 +168,8 @@ class _Process:
             self.reactor.callWhenRunning(self._server.when_accepting_clients, print_ready)
             sys.setswitchinterval(GIL_SWITCH_SECONDS)
             GcScheduler(self.reactor, self._count_keys, is_worker_running).start()
+            replica = self._server.replica
+            HeapTrimmer(self.reactor, lambda: replica.snapshot.tally().bytes).start()
             self.reactor.run(installSignalHandlers=False)
 
     def _count_keys(self) -> int:

@@ -87,6 +87,13 @@ def limit_malloc_arenas() -> None:
             import_module("ctypes").CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
+def trim_heap() -> None:
+    """Give the heap's free pages back to the system. glibc keeps all but those at its end."""
+    if sys.platform == "linux":
+        with suppress(ImportError, AttributeError):  # Other C libraries lack the function.
+            import_module("ctypes").CDLL(None).malloc_trim(0)
+
+
 def memory_limit_bytes(root: Path = Path("/")) -> int:
     """Return the lowest of the machine's memory, this process's limits, and its control group's."""
     if not hasattr(os, "sysconf"):
@@ -107,10 +114,10 @@ class Headroom:
     """
     Computes how much further the state may grow in this server's memory.
 
-    The state's budget is STATE_FRACTION of the memory. But non-ASCII strings take up to five times
-    their size, so the process is measured too. Above the high-water mark, the state may not grow
-    beyond the size that it had when the mark was crossed. Deleting keys then frees space, even if
-    Python keeps the freed memory.
+    The state's budget is STATE_FRACTION of the memory. But small keys take several times their
+    size, so the process is measured too. Above the high-water mark, the state may not grow beyond
+    the size that it had when the mark was crossed. Deleting keys then frees space, even if Python
+    keeps the freed memory.
 
     The reserve for workers of job queues is as large as the budget. It shrinks above the mark too.
     """
