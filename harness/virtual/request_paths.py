@@ -24,6 +24,7 @@ from multipaxos.machines.json_values import result_from_json
 from multipaxos.machines.keyspace.entries import as_entries, value_at_time
 from multipaxos.machines.keyspace.flat_view import flatten_databases
 from multipaxos.machines.keyspace.pages import collection_header
+from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import bytes_of
 
@@ -110,7 +111,7 @@ class SimulatedStore:
         """What is stored for each key. As for watchers, a collection counts as missing."""
         entries = flatten_databases(as_entries(self.server.replica.snapshot.value))
         strings = {
-            key: value_at_time(0, entry)
+            key: unpack(value_at_time(0, entry))
             for key, entry in entries.items()
             if not collection_header(entry)
         }

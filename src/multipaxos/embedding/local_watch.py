@@ -18,6 +18,7 @@ from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.embedding.event_loop import EventLoop, LoopFuture
 from multipaxos.machines.execution.pipelined import unwrap_machine
 from multipaxos.machines.guard import key_watch_problem
+from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.state_machine import apply_safely
 from multipaxos.machines.texts import from_python_string, to_python_strings
 from multipaxos.machines.versions.conversions import downgrade_command, output_in_newest_format
@@ -165,5 +166,5 @@ def _current_value(replica: BaseReplicatedValue, key: str | None) -> Any:
         value = output_in_newest_format(machine, result)
         return value if isinstance(value, str) else None
     if key is not None:
-        return state.get(key) if isinstance(state, Map) else None
+        return unpack(state.get(key)) if isinstance(state, Map) else None
     return state if isinstance(state, str) else None

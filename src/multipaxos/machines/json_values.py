@@ -1,11 +1,12 @@
 """Converts a state machine's results and states to and from JSON, and compares and hashes them."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from hashlib import sha256
 from typing import Any
 
 from immutables import Map
 
+from multipaxos.machines.packed_text import PackedText, unpack
 from multipaxos.machines.state_machine import RESULT_DEPTH_MAX, Failure, Result, State
 
 FINGERPRINT_DIGITS = 32
@@ -56,24 +57,36 @@ def freeze(value: Any) -> State:
 
 
 def to_json_value(state: State) -> Any:
-    """Convert *state* to a JSON value; the inverse of :func:`freeze`."""
+    """
+    Convert *state* to a JSON value; the inverse of :func:`freeze`.
+
+    Strings that are not ASCII are copied. When msgspec encodes such a string, it leaves the UTF-8
+    form attached, and the state would keep that second form for good.
+    """
+    if isinstance(state, str):
+        return state if state.isascii() else "".join((state, ""))  # noqa: FLY002 - it copies
     if isinstance(state, tuple):
         return [to_json_value(item) for item in state]
     if isinstance(state, Map):
         return map_values(to_json_value, dict(state.items()))
-    return state
+    return unpack(state)
 
 
 def map_values(convert: Callable[[Any], Any], entries: dict[str, Any]) -> dict[str, Any]:
     """
     Return *entries* with *convert* applied to each value.
 
-    If all values are strings, *entries* is returned without calling *convert*. So *convert* must be
-    a function that leaves strings unchanged.
+    If all values are ASCII strings, *entries* is returned without calling *convert*. So *convert*
+    must be a function that leaves such strings unchanged.
     """
-    if {*map(type, entries.values())} == {str}:
+    if are_ascii_strings(entries.values()):
         return entries
     return {key: convert(value) for key, value in entries.items()}
+
+
+def are_ascii_strings(values: Iterable[Any]) -> bool:
+    """Return whether all *values* are ASCII strings. They are iterated twice."""
+    return {*map(type, values)} == {str} and all(map(str.isascii, values))
 
 
 def is_same(before: State, after: State) -> bool:
@@ -84,7 +97,9 @@ def is_same(before: State, after: State) -> bool:
     """
     if before is after:
         return True
-    if type(before) is not type(after) or before != after:
+    # Only a string equals a packed text.
+    are_comparable = type(before) is type(after) or PackedText in (type(before), type(after))
+    if not are_comparable or before != after:
         return False
     match before:
         case tuple():

@@ -72,6 +72,7 @@ from multipaxos.machines.keyspace.injected_arguments import (
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import HIDDEN_ENTRY_EXPIRY
 from multipaxos.machines.keyspace.quota import SizedState
+from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.state_machine import (
     Change,
     Command,
@@ -698,7 +699,7 @@ class KeyedMachine(StateMachine):
             old = None if old and old.startswith(header_prefixes) else old
             new = None if new and new.startswith(header_prefixes) else new
             if old != new:
-                changes.append((key, new))
+                changes.append((key, unpack(new)))
         return tuple(changes)
 
     def notifications(self, before: State, after: State, command: Command) -> tuple[Change, ...]:

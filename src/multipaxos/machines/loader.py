@@ -45,6 +45,11 @@ def find_machine(name: str, report_error: Callable[[str], None] | None = None) -
     return PipelinedMachine(_load_user_machine(name, report_error))
 
 
+def is_built_in_kind(kind: str) -> bool:
+    """Return whether *kind* names a built-in machine. No user's machine may have such a kind."""
+    return kind in MACHINES
+
+
 def _load_user_machine(name: str, report_error: Callable[[str], None] | None) -> StateMachine:
     machine_class = _import_machine(name)
     problem = _class_problem(machine_class)
@@ -87,7 +92,7 @@ def _class_problem(machine: type[StateMachine]) -> str | None:
     kind: object = machine.kind
     if not isinstance(kind, str) or not re.fullmatch(r"[A-Za-z0-9_.:-]{1,32}", kind):
         return f"its kind must be 1 to 32 letters, digits, '_', '.', ':' or '-', not {kind!r}"
-    if kind in MACHINES:
+    if is_built_in_kind(kind):
         return f"its kind {kind!r} is the name of a built-in machine"
     is_keyed: object = machine.is_keyed
     if not isinstance(is_keyed, bool):

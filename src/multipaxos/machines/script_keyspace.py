@@ -32,6 +32,7 @@ from multipaxos.machines.keyspace.injected_arguments import split_size_limit
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.quota import SizedState
 from multipaxos.machines.keyspace.valkey_index import FLUSH_WOULD_ERASE_VALKEY
+from multipaxos.machines.packed_text import StoredText
 from multipaxos.machines.pipelines import (
     supports_fingerprints,
     supports_script_effects,
@@ -233,7 +234,7 @@ class ScriptKeyspace(Keyspace):
         return entry
 
     @override
-    def raw_value(self, key: str) -> str | None:
+    def raw_value(self, key: str) -> StoredText | None:
         # Remember that the script has read this key. If it holds a collection, the elements need
         # not be tracked separately, because the key's own entry changes whenever an element does.
         self._read_keys.add(DATABASE_PREFIXES[self.database] + key)

@@ -20,6 +20,7 @@ from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.chunking import CHUNK_ITEMS, chunks_of
+from multipaxos.machines.packed_text import PackedText, StoredText, unpack
 from multipaxos.machines.version_gates import SinceVersion
 
 Command: TypeAlias = tuple[str, ...]
@@ -460,7 +461,7 @@ def digest_after(
         text = "\0".join((*keys, *map(_digest_input, items)))
     elif machine.is_built_in and machine.version >= SinceVersion.TRUNCATED_CHECKSUMS:
         return _digest_in_chunks(digest, state, keys, _repr_function(machine))
-    elif all(map(isinstance, items := tuple(items), repeat(str))):
+    elif all(map(isinstance, items := tuple(map(unpack, items)), repeat(str))):
         text = "\0".join((*keys, *items))
     else:
         text = "\2".join((*keys, *map(_canonical_text, items, repeat(repr))))
@@ -509,10 +510,12 @@ def _digest_input(entry: State, to_repr: _Repr = ascii) -> str:
     if type(entry) is tuple:
         value = entry[0]
         expiry = to_repr(entry[1:])
+    elif type(entry) is PackedText and len(entry) <= DIGEST_CHARACTERS_MAX:
+        return entry.utf8.decode()
     else:
         value = entry
         expiry = ""
-    text = value if type(value) is str else to_repr(value)
+    text = value if isinstance(value, StoredText) else to_repr(value)
     half = DIGEST_CHARACTERS_MAX // 2
     return f"{text[:half]}{text[-half:]}{len(text)}{expiry}"
 

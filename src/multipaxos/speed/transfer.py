@@ -14,6 +14,8 @@ from composable_paxos import PeerID
 from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.machines.json_values import is_same
 from multipaxos.machines.keyspace.flat_view import StateBuilder, entry_count, flatten_databases
+from multipaxos.machines.loader import is_built_in_kind
+from multipaxos.machines.packed_text import PackedText
 from multipaxos.machines.state_machine import State
 
 PART_CHARACTERS = 2**19
@@ -38,7 +40,7 @@ _ABSENT = object()
 def characters_of_state(state: State, *, limit: int | None = None) -> int:
     """Estimate how many characters *state* takes in a message; stop counting above *limit*."""
     match state:
-        case str():
+        case str() | PackedText():
             return len(state) + ENTRY_OVERHEAD_CHARACTERS
         case Map():
             entries = flatten_databases(state).items()
@@ -204,7 +206,7 @@ class IncomingSnapshot:
         """How many requests for the next chunk have timed out."""
         self._metadata = metadata
         entries: Map[str, State] = old if isinstance(old, Map) else Map()
-        self._entries = StateBuilder(entries)
+        self._entries = StateBuilder(entries, packs=is_built_in_kind(founding.machine_kind))
         """The entries of the state so far."""
         self._unseen_old_entries = dict(flatten_databases(entries).items())
         """The entries of the old state whose keys have not been in any chunk yet."""

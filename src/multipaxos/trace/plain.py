@@ -11,6 +11,7 @@ from immutables import Map
 from composable_paxos import ProposalID
 from multipaxos.chain.links import RequestID, Snapshot, Updates
 from multipaxos.machines.charter import SHARE_USERS, Charter, UsersFile
+from multipaxos.machines.packed_text import PackedText, unpack
 
 JSON_SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 """The most common types in a message, checked first as a fast path."""
@@ -33,8 +34,8 @@ def plain(value: object) -> Any:
     values look equal.
     """
     kind: type = type(value)
-    if kind in JSON_SCALARS or isinstance(value, (str, int, float)):
-        return value
+    if kind in JSON_SCALARS or isinstance(value, (str, int, float, PackedText)):
+        return unpack(value)
     if kind is ProposalID or kind is RequestID:
         return str(value)
     names = names_of_fields(kind)

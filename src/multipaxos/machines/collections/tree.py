@@ -155,7 +155,7 @@ class Tree:
         """
         if text is not None and not text.startswith(f"{HEADER_PREFIX}{type_name} "):
             raise CommandFailedError(WRONG_TYPE)
-        self._encoded_header = text or ""
+        self._encoded_header: str = text or ""  # type: ignore[assignment]  # Never packed.
         """
         The text of the tree's header; empty if the tree has no records.
 

@@ -29,6 +29,7 @@ from multipaxos.machines.keyspace.entries import (
     TimeToLive,
 )
 from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.state_machine import EXPIRED, Command, CommandFailedError, Result
 
 FINGERPRINTED_CHARACTERS_MAX = 128 * 2**20
@@ -230,7 +231,7 @@ def _fingerprints(keyspace: Keyspace, *key_names: str) -> Result:
         raise CommandFailedError(TOO_MUCH_TO_WATCH)
     digests: dict[str, str | None] = dict.fromkeys(key_names)
     for name, key in zip(digests, keyspace.select_for_each(digests), strict=True):
-        if (value := keyspace.raw_value(key)) is not None:
+        if (value := unpack(keyspace.raw_value(key))) is not None:
             keyspace.add_cost(KEY_COST + max(len(value), cost_to_copy(value)))
             expiry = keyspace.expiry(key)
             hashed = (value, *expiry) if expiry else value

@@ -37,6 +37,7 @@ from multipaxos.machines.keyspace.lock_records import (
     WAITING_PREFIX,
     wakeup_key,
 )
+from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.state_machine import Change, Command, Result
 from multipaxos.machines.texts import is_base64
 
@@ -86,12 +87,13 @@ def wakeup_notifications(
     """
     as_text = encoding.as_text
     _, key, queue_key, _, lock_value, *free_value = map(as_text, command)
-    old, new = (value_at_time(0, entries.get(key)) for entries in (before, after))
+    old, new = (unpack(value_at_time(0, entries.get(key))) for entries in (before, after))
     was_held_by_caller = (old and as_text(old)) == lock_value
     if not was_held_by_caller or (new and as_text(new)) in (None, lock_value, *free_value):
         return ()
     old_waiters, new_waiters = (
-        as_text(value_at_time(0, entries.get(queue_key)) or "") for entries in (before, after)
+        as_text(unpack(value_at_time(0, entries.get(queue_key)) or ""))
+        for entries in (before, after)
     )
     next_waiter = old_waiters.removesuffix(new_waiters).rstrip(_SPACES).rpartition(" ")[2]
     wakeup = encoding.append_suffix(key, wakeup_key("", next_waiter))

@@ -212,7 +212,7 @@ def _set_range(
     if not new_bytes:
         return keyspace.length(key)
     # This raises for a key of the wrong type, which Redis reports before any other error.
-    keyspace.get(key)
+    keyspace.peek(key)
     starts_past_limit = bytes_max is not None and offset > (try_parse_int(bytes_max) or 0)
     if end > STRING_BYTES_MAX or starts_past_limit:
         raise CommandFailedError("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
@@ -226,7 +226,7 @@ def _set_range(
 
 @reads("GETRANGE key start end")
 def _get_range(keyspace: Keyspace, key: str, start: int, end: int) -> Result:
-    if keyspace.get(key) is None or end < start < 0:
+    if keyspace.peek(key) is None or end < start < 0:
         return ""
     # A negative index counts from the end. An index that reaches too far back becomes 0.
     if start < 0:

@@ -204,6 +204,8 @@ def sized_state_after(built_in: KeyedMachine, before: SizedState, keyspace: Keys
 
     *before* is the state from which the copy was made.
     """
+    if keyspace.has_values_to_pack:
+        keyspace.pack_values()
     entries = keyspace.finish()
     if entries is None:
         return before

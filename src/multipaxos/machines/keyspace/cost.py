@@ -18,6 +18,7 @@ from collections.abc import Callable
 from contextvars import Context, ContextVar
 from math import inf
 
+from multipaxos.machines.packed_text import StoredText
 from multipaxos.machines.state_machine import Failure
 
 KEY_COST = 600
@@ -144,6 +145,6 @@ def cost_to_copy(text: str) -> int:
     return len(text) // 4 if text.isascii() else NON_ASCII_COST * len(text)
 
 
-def cost_to_store(text: str) -> int:
+def cost_to_store(text: StoredText) -> int:
     """Return the cost of adding *text* to the state, which includes saving and loading it."""
     return len(text) // BYTES_PER_COST_UNIT if text.isascii() else NON_ASCII_COST * len(text)

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, TypeAlias
 from immutables import Map
 
 from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
+from multipaxos.machines.packed_text import StoredText
 
 INTEGER_MAX = 2**63 - 1
 MILLISECOND = 1000
@@ -39,7 +40,7 @@ A key's expiry: the empty tuple for never, or else a tuple that begins with the 
 If a client gave an absolute time, the second item is that time in Unix milliseconds. If the first
 item is :data:`ATTACHED`, the second item is the name of the lease key.
 """
-Entry: TypeAlias = str | tuple[Any, ...] | None
+Entry: TypeAlias = StoredText | tuple[Any, ...] | None
 """
 What is stored for a key: ``text``, or ``(text, *expiry)`` if the key has an :data:`Expiry`.
 
@@ -73,8 +74,8 @@ def as_entries(state: Any) -> Entries:
     return Map() if state is None else Map({"": state})
 
 
-def value_at_time(time: int, entry: Entry) -> str | None:
-    """Return the value of *entry* at *time*; None if it has expired."""
+def value_at_time(time: int, entry: Entry) -> StoredText | None:
+    """Return the value of *entry* at *time*, which may be packed; None if it has expired."""
     if isinstance(entry, tuple):
         return entry[0] if time < entry[1] else None
     return entry

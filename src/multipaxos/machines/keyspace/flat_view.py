@@ -17,6 +17,7 @@ from typing import Any
 from immutables import Map
 from typing_extensions import override
 
+from multipaxos.machines.json_values import are_ascii_strings
 from multipaxos.machines.keyspace import pages
 from multipaxos.machines.keyspace.databases import (
     DATABASE_MARKER,
@@ -29,6 +30,7 @@ from multipaxos.machines.keyspace.databases import (
     with_databases,
 )
 from multipaxos.machines.keyspace.entries import Entries
+from multipaxos.machines.keyspace.packing import packed_entry
 from multipaxos.machines.keyspace.pages import HIDDEN_ENTRY_EXPIRY, OTHER_DATABASES_KEY
 from multipaxos.machines.state_machine import State
 
@@ -123,8 +125,13 @@ class _FlatView(Mapping[str, State]):
 class StateBuilder:
     """Rebuilds a state from its flat mapping, a few entries at a time."""
 
-    def __init__(self, state: Entries | None = None) -> None:
-        """Begin with a copy of the entries of *state*, or with no entries if *state* is None."""
+    def __init__(self, state: Entries | None = None, *, packs: bool = False) -> None:
+        """
+        Begin with a copy of the entries of *state*, or with no entries if *state* is None.
+
+        If *packs* is true, values are packed as they are added. That needs a built-in machine.
+        """
+        self._packs = packs
         self._databases = defaultdict[int, Any](Map().mutate)
         """The entries of each database so far, as a mutable Map, by the database's number."""
         for number, entries in _split_databases(state or Map()).items():
@@ -137,7 +144,8 @@ class StateBuilder:
 
     def update(self, new_entries: Mapping[str, State]) -> None:
         """Add or replace the entries that the mapping *new_entries* holds."""
-        if not any(map(str.startswith, new_entries, repeat(DATABASE_MARKER))):
+        needs_packing = self._packs and not are_ascii_strings(new_entries.values())
+        if not (needs_packing or any(map(str.startswith, new_entries, repeat(DATABASE_MARKER)))):
             self._databases[0].update(new_entries)
             return
         for qualified_key, entry in new_entries.items():
@@ -146,7 +154,7 @@ class StateBuilder:
     def put(self, qualified_key: str, entry: State) -> None:
         """Add or replace one entry."""
         entries, key = self._locate(qualified_key)
-        entries[key] = entry
+        entries[key] = packed_entry(key, entry) if self._packs else entry
 
     def remove(self, qualified_keys: Iterable[str]) -> None:
         """Remove the entry of each name in *qualified_keys*; ignore names that have no entry."""

@@ -4,7 +4,8 @@ The keyspace: the interface through which commands read and change the state.
 Every key holds a ``str``. For a Redis string, that is the value, encoded in base64 if it is binary
 (:mod:`multipaxos.machines.texts`). For a collection, it is a short header that refers to the pages
 that hold the elements (:mod:`.pages`). A key's entry is that ``str``, or a tuple that begins with
-the ``str`` and its expiry time: ATTACHED if the key expires with another key.
+the ``str`` and its expiry time: ATTACHED if the key expires with another key. In a server's state,
+the ``str`` may be packed (:mod:`multipaxos.machines.packed_text`).
 """
 
 from collections.abc import Callable, Iterable
@@ -36,6 +37,7 @@ from multipaxos.machines.keyspace.entries import (
     value_at_time,
 )
 from multipaxos.machines.keyspace.lock_revocation import flush_survivors
+from multipaxos.machines.keyspace.packing import packed_entry
 from multipaxos.machines.keyspace.page_store import PageStore
 from multipaxos.machines.keyspace.pages import (
     HEADER_PREFIX,
@@ -59,6 +61,7 @@ from multipaxos.machines.keyspace.quota import (
 )
 from multipaxos.machines.keyspace.search import KeySearch
 from multipaxos.machines.keyspace.valkey_index import VALKEY_PREFIX, ValkeyIndex
+from multipaxos.machines.packed_text import PackedText, StoredText, unpack
 from multipaxos.machines.state_machine import CommandFailedError, State
 from multipaxos.machines.texts.escapes import has_escapes
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX
@@ -94,6 +97,10 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
     """The bytes of the state's growth that do not count against the cluster's memory quota."""
     _last_measured = "", 0
     """The value that :meth:`write` stored last, and an upper bound on its size."""
+    has_values_to_pack = False
+    """Whether the commands have stored a non-ASCII value that :meth:`pack_values` has not seen."""
+    _unpacked: dict[int, tuple[PackedText, str]] | None = None
+    """The packed values that :meth:`get` has returned, each with its text, by their ``id``."""
 
     def __init__(
         self,
@@ -136,6 +143,15 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         finished = {number: self._finish_selected() for number in self._select_each_database()}
         return self._combine_databases(finished)
 
+    def pack_values(self) -> None:
+        """Pack the values that the commands have written. Call this after the last command."""
+        self.has_values_to_pack = False
+        for key in self.select_for_each(dict.fromkeys(self.written_keys)):
+            entry = self._entries.get(key)
+            # A request that has changed nothing must leave the state the same object.
+            if entry is not None and entry is not self._original_entries.get(key):
+                self._put(key, entry, packed_entry(key, entry), 0)
+
     def _finish_selected(self) -> Entries | None:
         if self._mutable_entries is None:
             return None
@@ -157,9 +173,26 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         methods that build on this one, such as :meth:`read`, do the same.
         """
         value = self.raw_value(key)
+        if type(value) is str:
+            if value.startswith(self.encoding.header_prefixes):
+                raise CommandFailedError(WRONG_TYPE)
+            return value
+        return None if value is None else self._unpack_once(value)
+
+    def peek(self, key: str) -> StoredText | None:
+        """Return the same as :meth:`get`, but leave a packed value packed."""
+        value = self.raw_value(key)
         if value and value.startswith(self.encoding.header_prefixes):
             raise CommandFailedError(WRONG_TYPE)
         return value
+
+    def _unpack_once(self, packed: Any) -> str:
+        # The results share one copy. Otherwise a short request that names a large value many times
+        # would fill the memory of every server.
+        unpacked = self._unpacked = self._unpacked or {}
+        if id(packed) not in unpacked:
+            unpacked[id(packed)] = packed, unpack(packed)
+        return unpacked[id(packed)][1]
 
     def exists(self, key: str) -> bool:
         """Return whether *key* holds anything."""
@@ -168,14 +201,16 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
     def type_name(self, key: str) -> str | None:
         """Return the type of *key* as the command TYPE names it; None if it is missing."""
         text = self.raw_value(key)
-        if text and text.startswith(self.encoding.header_prefixes):
+        if type(text) is str and text.startswith(self.encoding.header_prefixes):
             return text[len(HEADER_PREFIX) : text.index(" ")]
         return None if text is None else STRING
 
     def get_if_string(self, key: str) -> str | None:
         """Return the value of *key*; None if it is missing or holds a collection."""
         text = self.raw_value(key)
-        return None if text and text.startswith(self.encoding.header_prefixes) else text
+        if type(text) is str:
+            return None if text.startswith(self.encoding.header_prefixes) else text
+        return None if text is None else self._unpack_once(text)
 
     def header(self, key: str) -> CollectionHeader | None:
         """Return the header of the collection at *key*; None if there is no collection."""
@@ -185,7 +220,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
 
     def has_value(self, key: str, value: str) -> bool:
         """Return whether the value stored at *key* equals *value*, byte for byte."""
-        actual = self.get(key)
+        actual = self.peek(key)
         expected = self.encoding.as_value(value)
         if (
             actual
@@ -195,18 +230,18 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         ):
             # Version 3 of the state machine stored binary values with escapes, not in base64. The
             # stored value may be that old, so convert it to the current form before comparing.
-            actual = self.encoding.as_value(actual)
+            actual = self.encoding.as_value(unpack(actual))
         return actual == expected
 
     def length(self, key: str) -> int:
         """Return how many bytes the value of *key* has."""
-        text = self.get(key) or ""
+        text = unpack(self.peek(key) or "")
         self.add_cost(0 if text.isascii() else self._cost_to_convert(text))
         return self.encoding.byte_length(text)
 
     def read(self, key: str, begin: int = 0, end: int | None = None) -> bytes:
         """Return the bytes of the value of *key*, or those from *begin* up to *end*."""
-        text = self.get(key) or ""
+        text = unpack(self.peek(key) or "")
         if texts.is_plain_ascii(text):
             text = text[begin:end]
             begin = 0
@@ -273,6 +308,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         if not value.isascii() or ("\0" in value and not value.startswith(texts.BASE64_PREFIX)):
             self.add_cost(0 if value.isascii() else self._cost_to_convert(value))
             value = self.encoding.as_value(value)
+            self.has_values_to_pack |= not value.isascii()
         if (
             ESCAPE_BYTES_MAX * len(value) + _JSON_QUOTES_BYTES > self.size_max
             and value not in self.command
@@ -290,6 +326,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         else ``self.size_max``.
         """
         value = self.value_from_bytes(data)
+        self.has_values_to_pack |= not value.isascii()
         limit = self.size_max if size_max is None else size_max
         if ESCAPE_BYTES_MAX * len(value) + _JSON_QUOTES_BYTES > limit:
             # Measuring a value takes much longer than copying it. So during a series of changes to
@@ -297,7 +334,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
             # exceeds the limit.
             last, size = self._last_measured
             size += ESCAPE_BYTES_MAX * added
-            if not (last and last is self.get(key) and value.isascii() and size <= limit):
+            if not (last and last is self.peek(key) and value.isascii() and size <= limit):
                 self.add_cost(0 if texts.is_base64(value) else len(data) + cost_to_copy(value))
                 size = self.encoding.size_of(value)
             if size > limit:
@@ -344,7 +381,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
 
     def move(self, key: str, new_key: str) -> None:
         """Rename the existing *key* to *new_key*, and keep its expiry."""
-        text = self.raw_value(key) or ""
+        text = unpack(self.raw_value(key) or "")
         expiry = self.expiry(key)
         is_string = not self.header(key)
         self._store(key, None, frees_pages=False)
@@ -381,6 +418,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
                 (header.root,) = self._copy_pages([header.root], get_entry)
                 text = header.serialize()
             if header is None:
+                text = unpack(text)
                 # Skip the size check, which the value has already passed once. To do that, add the
                 # value to the command's arguments, because put() does not check those.
                 self.command = (*self.command, text)
@@ -490,7 +528,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         if value not in accepted_values:
             self.add_cost(len(value) + cost_to_copy(value))
             size = self.encoding.size_of(value)
-            accepted_sizes = map(self.encoding.size_of, accepted_values)
+            accepted_sizes = map(self.encoding.size_of, map(unpack, accepted_values))
             if size > self.size_max and size > max(accepted_sizes, default=0):
                 raise _too_large_error(size, self.size_max, self.encoding)
 
@@ -532,9 +570,10 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         """Return whether *old* and *new* are numbers with the same expiry, as in a rate limiter."""
         return (
             len(old[0]) + len(new[0]) < SHORT_VALUE_CHARACTERS_MAX
-            and (digits := old[0] + new[0]).isdigit()
-            and digits.isascii()
             and old[1:] == new[1:]
+            and old[0].isascii()
+            and new[0].isascii()
+            and (old[0] + new[0]).isdigit()
             and self.time < new[1]
         )
 

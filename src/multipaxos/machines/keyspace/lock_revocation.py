@@ -6,6 +6,7 @@ the holder has released it or its lease is over, so there are never two holders 
 """
 
 from collections.abc import Iterator
+from typing import Any
 
 from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, StorageEncoding
 from multipaxos.machines.keyspace.entries import (
@@ -44,8 +45,8 @@ def flush_survivors(
     main key, and one key for each reader. If a reader's key survives, so does the main key.
     """
     for key in indexed_keys:
-        entry = entries[key]  # A bare string, or a tuple that begins with the value.
-        lost_value = mark_lost(entry[0]) if is_held_lock(entry) else None
+        entry = entries[key]
+        lost_value = _revoked_value(entry)
         if not lost_value:
             continue
         expires_at = expiry_time_or_lease_key(entries.get, entry)
@@ -58,9 +59,11 @@ def flush_survivors(
             # A stored key may be in base64. Convert it to escaped text, which can be split.
             main_key, is_reader, _ = encoding.as_escaped(key).rpartition(READERS_INFIX)
             main_key = encoding.from_escaped(main_key)
-            if (
-                is_reader
-                and main_key in entries
-                and (type(entries[main_key]) is str or not mark_lost(entries[main_key][0]))
-            ):
-                yield main_key, entries[main_key]
+            main_entry = entries.get(main_key) if is_reader else None
+            if main_entry is not None and not _revoked_value(main_entry):
+                yield main_key, main_entry
+
+
+def _revoked_value(entry: Any) -> str | None:
+    """Return the value of the lock in *entry*, marked as lost; None if it is no held lock."""
+    return mark_lost(entry[0]) if is_held_lock(entry) else None

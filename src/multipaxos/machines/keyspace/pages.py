@@ -23,6 +23,7 @@ from typing import Any, TypeAlias
 from immutables import Map
 
 from multipaxos.machines.keyspace.entries import Entries, Entry, value_at_time
+from multipaxos.machines.packed_text import StoredText
 from multipaxos.machines.state_machine import State
 from multipaxos.machines.texts import BASE64_PREFIX
 
@@ -98,7 +99,7 @@ class CollectionHeader:
     """The key of its root page; empty if it has no pages."""
 
     @classmethod
-    def parse(cls, text: str) -> "CollectionHeader":
+    def parse(cls, text: StoredText) -> "CollectionHeader":
         """
         Parse the stored *text* of a header.
 

@@ -26,6 +26,7 @@ from multipaxos.machines.keyspace.databases import isolate_database, other_datab
 from multipaxos.machines.keyspace.entries import Entries, Entry, is_held_lock, value_at_time
 from multipaxos.machines.keyspace.pages import is_page, size_of_page
 from multipaxos.machines.keyspace.valkey_index import VALKEY_PREFIX, ValkeyIndex, valkey_name_of
+from multipaxos.machines.packed_text import PackedText, StoredText
 from multipaxos.machines.state_machine import Failure, State
 from multipaxos.machines.texts import BASE64_PREFIX
 
@@ -170,10 +171,12 @@ def size_of(state: State) -> int:
             raise_if_abandoned()
         return len(state.encode(errors="surrogatepass"))
     if not isinstance(state, tuple):
+        if type(state) is PackedText:
+            return len(state.utf8)
         return sum(starmap(_size_of_entry, state.items())) if isinstance(state, Map) else 0
     if (
         len(state) in (2, 3)
-        and isinstance(state[0], str)
+        and isinstance(state[0], StoredText)
         and isinstance(state[1], int)
         and isinstance(state[-1], int)
     ):

@@ -15,6 +15,7 @@ from immutables import Map
 
 from multipaxos.machines.keyspace.entries import Entries, Entry, value_at_time
 from multipaxos.machines.keyspace.pages import HEADER_PREFIX
+from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.texts import bytes_of
 
 VALKEY_PREFIX = "valkey/"
@@ -69,6 +70,6 @@ class ValkeyIndex(NamedTuple):
     def _has_signature(self, name: str, time: int) -> bool:
         for key, pattern in _SIGNATURES.items():
             text = value_at_time(time, self.entries.get(f"{VALKEY_PREFIX}{name}/{key}")) or ""
-            if len(text) <= _SIGNATURE_CHARACTERS_MAX and pattern.match(bytes_of(text)):
+            if len(text) <= _SIGNATURE_CHARACTERS_MAX and pattern.match(bytes_of(unpack(text))):
                 return True
         return False

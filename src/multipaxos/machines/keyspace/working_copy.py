@@ -15,6 +15,7 @@ from multipaxos.machines.keyspace.entries import (
     value_at_time,
 )
 from multipaxos.machines.keyspace.legacy_cost_limits import CommandCostMeter
+from multipaxos.machines.packed_text import StoredText
 
 
 class WorkingCopy(CommandCostMeter):
@@ -58,12 +59,13 @@ class WorkingCopy(CommandCostMeter):
         entry: Entry = self._entries.get(key)
         return entry
 
-    def raw_value(self, key: str) -> str | None:
+    def raw_value(self, key: str) -> StoredText | None:
         """
         Return the text that is stored for *key*; None if the key is missing or has expired.
 
-        The result is the value of a Redis string, or the header of a collection (such as a hash).
-        A collection's elements are in a tree, whose nodes are entries too.
+        The result is the value of a Redis string, which may be packed, or the header of a
+        collection (such as a hash). A collection's elements are in a tree, whose nodes are entries
+        too.
         """
         entry = self._entries.get(key)
         return value_at_time(self.time, entry) if type(entry) is tuple else entry

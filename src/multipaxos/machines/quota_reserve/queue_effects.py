@@ -14,6 +14,7 @@ from multipaxos.machines.keyspace.databases import database_entries
 from multipaxos.machines.keyspace.entries import Entry, expiry_of, value_at_time
 from multipaxos.machines.keyspace.pages import STREAM, collection_header, stream_counters
 from multipaxos.machines.keyspace.quota import entry_growth_bytes
+from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.quota_reserve.job_queues import (
     TaskStage,
     belongs_to_active_job,
@@ -121,7 +122,7 @@ def _describe_collection(
     if header is None:
         return None, 0, []
     if header.type_name == STREAM:
-        counters = stream_counters(get_entry, value_at_time(time, entry) or "")
+        counters = stream_counters(get_entry, unpack(value_at_time(time, entry) or ""))
         return STREAM, int(counters[0]), counters
     return header.type_name, header.element_count, []
 

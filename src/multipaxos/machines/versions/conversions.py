@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from multipaxos.machines.keyspace.databases import DATABASE_MARKER
 from multipaxos.machines.keyspace.entries import Entries, Entry, expiry_of, value_at_time
 from multipaxos.machines.keyspace.quota import SizedState
+from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.pipelines import supports_databases
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
 from multipaxos.machines.texts import (
@@ -153,7 +154,7 @@ def convert_entries(entries: Entries, *, old: int, new: int) -> Entries:
         # base64. Other binary values keep their old form until they are written again.
         values = {}
         for key, entry in entries.items():
-            text = entry if type(entry) is str else entry[0]
+            text = entry[0] if type(entry) is tuple else entry
             if text.startswith(BASE64_PREFIX):
                 values[key] = from_escaped(text)
         return _with_base64_keys(_with_values(entries, values), _keys_with_base64_prefix(entries))
@@ -189,7 +190,7 @@ def base64_conversion_cost(entries: Entries) -> tuple[float, int]:
 def _binary_values(entries: Entries) -> list[tuple[str, str]]:
     values = []
     for key, entry in entries.items():
-        text = value_at_time(0, entry) or ""  # At time 0, no key has expired.
+        text = unpack(value_at_time(0, entry) or "")  # At time 0, no key has expired.
         if not text.isascii() or "\0" in text:
             values.append((key, text))
     return values

@@ -11,6 +11,7 @@ from multipaxos.chain.successor_chains import first_link_after
 from multipaxos.machines.json_values import freeze
 from multipaxos.machines.keyspace.flat_view import StateBuilder
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB
+from multipaxos.machines.loader import is_built_in_kind
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.machines.version_gates import SinceVersion
 from multipaxos.runtime.ports import NotStartedError
@@ -88,7 +89,7 @@ def load_backup(
     )
     if holds_version:
         machine = machine.of_version(header.version)
-    state = build_state(_entries_that_fit(reader))
+    state = build_state(_entries_that_fit(reader), packs=is_built_in_kind(machine.kind))
     try:
         state = machine.upgraded_from(header.version, state)
     except Exception as error:
@@ -126,9 +127,9 @@ def _entries_that_fit(reader: BackupReader) -> Iterator[Entry]:
         yield from entries
 
 
-def build_state(entries: Iterable[Entry]) -> State:
+def build_state(entries: Iterable[Entry], *, packs: bool = False) -> State:
     """Build the state from a backup's *entries*, whose JSON values are made immutable."""
-    builder = StateBuilder()
+    builder = StateBuilder(packs=packs)
     for key, value in entries:
         if key is None:  # A state machine without keys has a single entry.
             return freeze(value)

@@ -32,6 +32,7 @@ from multipaxos.machines.execution.pipelined import unwrap_machine
 from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.machines.keyspace.entries import as_entries, value_at_time
 from multipaxos.machines.keyspace.quota import SizedState
+from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.pipelines import (
     AT_TIME,
     expect_result,
@@ -302,7 +303,8 @@ def _read_set_conditions(keyspaces: Sequence[ScriptKeyspace]) -> list[Command] |
     else:
         entries = as_entries(first.before.state)
         conditions = [
-            expect_value(key, value_at_time(first.time, entries.get(key))) for key in used_keys
+            expect_value(key, unpack(value_at_time(first.time, entries.get(key))))
+            for key in used_keys
         ]
     if has_cost_limit(machine) and any(
         keyspace.reads_time and keyspace.sets_expiry for keyspace in keyspaces

@@ -130,10 +130,7 @@ def header_line(header: BackupHeader) -> bytes:
 
 def entry_lines(entries: list[tuple[str | None, State]]) -> bytes:
     """Encode *entries*, one key and value per line."""
-    serializable = [
-        (key, value if type(value) is str else to_json_value(value)) for key, value in entries
-    ]
-    return b"".join([to_json(entry) + b"\n" for entry in serializable])
+    return b"".join([to_json((key, to_json_value(value))) + b"\n" for key, value in entries])
 
 
 def trailer_line(sha256: str) -> bytes:

@@ -24,6 +24,7 @@ from multipaxos.chain.links import Link, Updates
 from multipaxos.machines.json_values import freeze, is_same, map_values, to_json_value
 from multipaxos.machines.keyspace.flat_view import StateBuilder, entry_count, flatten_databases
 from multipaxos.machines.keyspace.incremental_scan import Steps
+from multipaxos.machines.loader import is_built_in_kind
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.runtime.codec import decode
 from multipaxos.runtime.codec.chunked_json import to_json
@@ -91,13 +92,15 @@ class BlockLog:
         self.changed_bytes: int | None = 0
         """How many bytes of changes the last checkpoint wrote; None if it has not finished."""
 
-    def load(self, database: sqlite3.Connection, first_live: int, next_number: int) -> None:
+    def load(
+        self, database: sqlite3.Connection, first_live: int, next_number: int, machine_kind: str
+    ) -> None:
         """Read the blocks in ``range(first_live, next_number)``. Raises CorruptStateError."""
         self.first_live = first_live
         self.next_number = next_number
         (oldest,) = database.execute("SELECT min(number) FROM blocks").fetchone()
         self._oldest = first_live if oldest is None else oldest
-        entries = StateBuilder()
+        entries = StateBuilder(packs=is_built_in_kind(machine_kind))
         count = 0
         error_if_missing = "entries of the state are missing"
         numbers = range(first_live, next_number)
@@ -262,7 +265,7 @@ def _build_block(items: Iterator[_Item]) -> _Block:
     for key, value in items:
         if value is ABSENT:
             deleted.append(key)
-        elif type(value) is str:
+        elif type(value) is str and value.isascii():
             entries[key] = value
             size += len(value)
         else:

@@ -34,6 +34,7 @@ from multipaxos.chain.links import (
     tag_of,
 )
 from multipaxos.machines.keyspace.flat_view import StateBuilder
+from multipaxos.machines.loader import is_built_in_kind
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import (
     decode,
@@ -305,7 +306,7 @@ def _resolve_link(raw: Raw, accepted: bytes, early_votes: Sequence[EarlyVote]) -
 def _read_checkpoint(
     records: Iterator[Record], header: LogHeader, history: RecentLinks
 ) -> Snapshot:
-    entries = StateBuilder()
+    entries = StateBuilder(packs=is_built_in_kind(header.machine))
     for kind, payload in records:
         if kind == HISTORY:
             for number, link in decode(payload, _history_decoder):

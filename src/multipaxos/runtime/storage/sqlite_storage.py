@@ -256,7 +256,7 @@ class SqliteStorage(FileStorage):
         since, sessions_max, blocks_from, blocks_until = columns
         self._has_entries = is_keyed = blocks_from is not None
         first_block = blocks_from if is_keyed else blocks_until
-        self._blocks.load(database, first_block, blocks_until)
+        self._blocks.load(database, first_block, blocks_until, self.machine.kind)
         if is_keyed:
             snapshot = replace(snapshot, value=self._blocks.entries)
         self._checkpoint.record_checkpoint(since, len(encoded))

@@ -12,6 +12,7 @@ from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.commands.locks import wakeup_notifications
 from multipaxos.machines.keyspace.entries import value_at_time
+from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, State
 
@@ -101,4 +102,4 @@ class SimulatedChangeFeed:
 
 def _string_values(state: Map[str, State]) -> dict[str, str | None]:
     # At time 0, no key has expired yet.
-    return {key: value_at_time(0, entry) for key, entry in state.items()}
+    return {key: unpack(value_at_time(0, entry)) for key, entry in state.items()}
