@@ -147,14 +147,14 @@ def test_a_dropped_state_is_freed_in_small_steps() -> None:
 @pytest.mark.parametrize(
     "resident_mib, state_mib, seconds",
     [
-        (200, 128, [300, 600]),
-        (300, 228, [300, 600]),
-        (200, 1, [20, 25, 35, 55, 95, 175, 335, 635]),
-        (330, 128, [20, 25, 35, 55, 95, 175, 335, 635]),
+        (200, 128, []),
+        (300, 228, []),
+        (200, 1, [20, 25, 35, 55, 95, 175, 335]),
+        (330, 128, [20, 25, 35, 55, 95, 175, 335]),
     ],
     ids=["idle", "growth", "deletion", "catch-up"],
 )
-def test_the_heap_is_trimmed_rarely_unless_memory_has_become_free(
+def test_the_heap_is_trimmed_only_after_memory_has_become_free(
     monkeypatch: pytest.MonkeyPatch, resident_mib: int, state_mib: int, seconds: list[int]
 ) -> None:
     mib = {"resident": 200, "state": 128}

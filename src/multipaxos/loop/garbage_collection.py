@@ -56,7 +56,7 @@ TRIM_BYTES_MIN = 8 * 2**20
 TRIM_STATE_FRACTION = 1 / 8
 """That threshold rises by this fraction of the state's size, because a large heap trims slowly."""
 TRIM_INTERVAL_SECONDS_MAX = 300.0
-"""The longest time between two trims."""
+"""Trimming ends once its interval has grown beyond this."""
 
 
 def free_gradually(clock: Scheduler, state: object) -> None:
@@ -166,8 +166,7 @@ class HeapTrimmer:
         self._state_bytes = state_bytes
         self._least_overhead_bytes = inf
         """The least memory beyond the state's size since the intervals last began anew."""
-        self._interval_seconds = TRIM_INTERVAL_SECONDS_MAX
-        self._trim_at = clock.seconds() + TRIM_INTERVAL_SECONDS_MAX
+        self._interval_seconds = self._trim_at = inf
 
     def start(self) -> None:
         """Check the memory now and regularly."""
@@ -183,5 +182,6 @@ class HeapTrimmer:
         self._least_overhead_bytes = min(self._least_overhead_bytes, overhead_bytes)
         if now >= self._trim_at:
             trim_heap()
-            self._trim_at = now + self._interval_seconds
-            self._interval_seconds = min(2 * self._interval_seconds, TRIM_INTERVAL_SECONDS_MAX)
+            is_last = self._interval_seconds > TRIM_INTERVAL_SECONDS_MAX
+            self._trim_at = inf if is_last else now + self._interval_seconds
+            self._interval_seconds *= 2
