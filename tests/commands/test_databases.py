@@ -8,7 +8,7 @@ from harness.virtual.clients import Client
 from harness.virtual.cluster import Cluster
 from immutables import Map
 
-from multipaxos.chain.links import Snapshot
+from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.machines import script_keyspace
 from multipaxos.machines.commands.waits import push_back_command
 from multipaxos.machines.dictionary import Dictionary
@@ -385,9 +385,9 @@ def test_a_database_is_transferred_in_snapshot_chunks() -> None:
     old, new = (
         Dictionary().apply(Map(), append_database(setup_command, number))[0] for number in (1, 2)
     )
-    bootstrap_link: Any = None
+    founding = Founding(chain_id="9c61", machine_kind="dictionary", founders=())
     outgoing = OutgoingSnapshot(1, Snapshot(value=new), chunk_characters=100)
-    incoming = IncomingSnapshot(1, "A", bootstrap_link, Snapshot(value=None), old)
+    incoming = IncomingSnapshot(1, "A", founding, Snapshot(value=None), old)
 
     while outgoing.prepare(incoming.next_chunk) and (chunk := outgoing.chunk(incoming.next_chunk)):
         assert incoming.add(chunk[0].value)

@@ -23,6 +23,7 @@ from multipaxos.machines.keyspace.flat_view import flatten_databases
 from multipaxos.machines.packed_text import PackedText
 from multipaxos.runtime.codec.chunked_json import to_json
 from multipaxos.runtime.codec.conversions import snapshot_to_wire
+from multipaxos.runtime.node import change_log
 from multipaxos.runtime.operations.restore import load_backup
 from multipaxos.runtime.storage import LogStorage, SqliteStorage
 from multipaxos.runtime.storage.backup_file import BackupReader, entry_lines
@@ -130,3 +131,18 @@ def test_encoding_leaves_no_second_form_attached_to_a_string(encode: Any) -> Non
     encode(Map(page=(texts[1], 0)))
 
     assert [*map(sys.getsizeof, texts)] == sizes
+
+
+@pytest.mark.parametrize("deletion", ["FLUSHALL", "DEL k0 k1 k2"])
+def test_deleted_values_are_not_kept_for_watchers_until_the_next_write(
+    monkeypatch: pytest.MonkeyPatch, deletion: str
+) -> None:
+    monkeypatch.setattr(change_log, "CHARACTERS_MAX", 2000)
+    cluster = Cluster(uids="A")
+    for number in range(3):
+        cluster.ask(f"SET k{number} {'x' * 1000}")
+
+    cluster.ask(deletion)
+
+    # A link whose changes are still to be computed holds the whole state before it.
+    assert cluster.server.change_log.is_computed

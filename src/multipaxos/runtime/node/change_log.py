@@ -172,7 +172,9 @@ class ChangeLog:
             self._notify(event)
         else:
             self._defer(event, keys)
-            if self._listeners or self._wake_callbacks or self.open_watches:
+            # A deferred link holds all that it has deleted, until a later link displaces it.
+            holds_much = self._pending_characters > CHARACTERS_MAX
+            if holds_much or self._listeners or self._wake_callbacks or self.open_watches:
                 self._notify(self._compute_all())
 
     def close(self) -> None:
