@@ -74,8 +74,11 @@ def test_a_closed_standard_input_is_reported(monkeypatch: pytest.MonkeyPatch) ->
             "^line 2: byte 0xF6 is not UTF-8: save the file as UTF-8$",
         ),
         ("a\nb".encode("utf-16")[:-1], "damaged or cut off"),
-        (gzip.compress(TEXT.encode())[:-9], "compressed, and damaged or cut off"),
-        (gzip.compress(TEXT.encode())[:-8] + b"\0" * 8, "compressed, and damaged or cut off"),
+        (gzip.compress(TEXT.encode(), mtime=0)[:-9], "compressed, and damaged or cut off"),
+        (
+            gzip.compress(TEXT.encode(), mtime=0)[:-8] + b"\0" * 8,
+            "compressed, and damaged or cut off",
+        ),
         (bz2.compress(TEXT.encode())[:-20] + b"\0" * 20, "compressed, and damaged or cut off"),
         (lzma.compress(TEXT.encode())[:-9], "compressed, and damaged or cut off"),
         (b"\x1f\x8b no gzip", "compressed, and damaged or cut off"),
