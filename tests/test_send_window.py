@@ -46,11 +46,20 @@ def test_a_cluster_that_has_become_slower_soon_gets_all_requests_again():
     crowd = Crowd()
     crowd.run(0.1, answer_seconds=lambda _: 0.01)
 
-    crowd.run(2, answer_seconds=lambda _: 0.6)
+    crowd.run(5, answer_seconds=lambda _: 0.6)
     assert len(crowd.window.in_flight) == SIZE_MIN / SIZE
     crowd.run(2 * PERIOD_SECONDS + 5, answer_seconds=lambda _: 0.6)
 
     assert not crowd.window.waiting
+
+
+def test_one_short_stall_only_halves_the_limit():
+    crowd = Crowd()
+    crowd.run(1, answer_seconds=lambda _: 0.15)
+
+    crowd.run(0.1, answer_seconds=lambda _: 0.5)
+
+    assert len(crowd.window.in_flight) == CALLERS / 2
 
 
 def test_the_delay_does_not_creep_up_in_a_long_overload():

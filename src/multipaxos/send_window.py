@@ -25,9 +25,9 @@ class SendWindow(Generic[R]):
 
     An answer's *delay* is how much longer it took than the quickest recent answer. That leaves out
     the distance and the disk, as in LEDBAT (RFC 6817). The limit adapts so that the delay stays
-    below *target_seconds*. While requests wait, each answer with less delay raises the limit. A
-    request with more delay, or without an answer, is not replaced by another one. The limit never
-    falls below *size_min*.
+    below *target_seconds*. While requests wait, each answer with less delay raises the limit.
+    A later answer cuts it to half of what was in flight, or less in proportion to its delay. A
+    request without an answer is not replaced by another one. The limit stays above *size_min*.
 
     The oldest waiting request goes next, unless it has too little time left for an answer. That
     shows an overload, in which some requests must fail. The newest then goes next, so that those
@@ -51,6 +51,10 @@ class SendWindow(Generic[R]):
         self._deadlines_are_guesses = deadlines_are_guesses
         self._size_in_flight = 0
         self._limit: float = INITIAL_SIZE
+        self._late_since = -inf
+        """When the first of the requests that were in flight together turned out to be late."""
+        self._late_size = 0
+        """The size of those requests."""
         self._last_answer_seconds = 0.0
         self._quickest_seconds = inf
         """The time of the quickest answer in this period and the one before."""
@@ -79,12 +83,20 @@ class SendWindow(Generic[R]):
             return
         size, sent_at = self.in_flight.pop(request)
         self._size_in_flight -= size
-        delay_seconds = self._measure_delay(now - sent_at, now) if is_answered else inf
-        if delay_seconds > self._target_seconds:
-            self._limit = max(self._size_min, min(self._limit, self._size_in_flight))
-        elif self.waiting:
-            # Squared, so that the limit slows down well before answers become late.
-            self._limit += size * (1 - delay_seconds / self._target_seconds) ** 2
+        if not is_answered:
+            self._lower_limit(self._size_in_flight)
+            return
+        delay_seconds = self._measure_delay(now - sent_at, now)
+        if delay_seconds <= self._target_seconds:
+            if self.waiting:
+                # Squared, so that the limit slows down well before answers become late.
+                self._limit += size * (1 - delay_seconds / self._target_seconds) ** 2
+            return
+        # One stall makes all requests in flight late. They must not each cut the limit again.
+        if sent_at >= self._late_since:
+            self._late_since = now
+            self._late_size = self._size_in_flight + size
+        self._lower_limit(self._late_size * min(1 / 2, self._target_seconds / delay_seconds))
 
     def take_ready(self, now: float) -> list[R]:
         """Return the waiting requests that may be sent now. They count as in flight."""
@@ -94,6 +106,9 @@ class SendWindow(Generic[R]):
             self._start(request, size, now)
             ready.append(request)
         return ready
+
+    def _lower_limit(self, limit: float) -> None:
+        self._limit = max(self._size_min, min(self._limit, limit))
 
     def _measure_delay(self, answer_seconds: float, now: float) -> float:
         """Note an answer that took *answer_seconds*, and return its delay."""
