@@ -16,7 +16,7 @@ R = TypeVar("R", bound=Hashable)
 INITIAL_SIZE = 256 * 1024
 """The limit of a new window. It lets a burst to a healthy cluster leave at once."""
 PERIOD_SECONDS = 10.0
-"""The quickest answer is remembered for at least this long, and at most twice as long in use."""
+"""The quickest answer is measured over the current period of this length, and the one before."""
 
 
 class SendWindow(Generic[R]):
@@ -26,8 +26,8 @@ class SendWindow(Generic[R]):
     An answer's *delay* is how much longer it took than the quickest recent answer. That leaves out
     the distance and the disk, as in LEDBAT (RFC 6817). The limit adapts so that the delay stays
     below *target_seconds*. While requests wait, each answer with less delay raises the limit.
-    A later answer cuts it to half of what was in flight, or less in proportion to its delay. A
-    request without an answer is not replaced by another one. The limit stays above *size_min*.
+    An answer with more delay cuts it to half of what was in flight, or further if it is very late.
+    A request without an answer is not replaced by another one. The limit is at least *size_min*.
 
     The oldest waiting request goes next, unless it has too little time left for an answer. That
     shows an overload, in which some requests must fail. The newest then goes next, so that those

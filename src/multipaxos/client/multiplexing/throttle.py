@@ -24,9 +24,9 @@ from multipaxos.send_window import SendWindow
 
 TARGET_SECONDS = 1.0
 """
-How long an answer may take before fewer requests are sent.
+How much longer than the quickest recent answer one may take before fewer requests are sent.
 
-It is shorter than an attempt at one server, and longer than a write in a distant, healthy cluster.
+It is shorter than an attempt at one server.
 """
 CONNECTION_CHARACTERS = 2 * 1024
 """What a request counts for beyond its own characters, because it occupies a connection."""
