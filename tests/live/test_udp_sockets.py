@@ -7,16 +7,17 @@ The messages' contents do not matter here.
 import gc
 import os
 import socket
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 
 import pytest
 from twisted.internet.selectreactor import SelectReactor
 
-from composable_paxos import Promise, ProposalID
-from multipaxos.chain.links import Founding, RequestID, Snapshot, Update, Updates
-from multipaxos.chain.messages import CatchUp, Envelope, Sync
+from composable_paxos import Accept, Promise, ProposalID
+from multipaxos.chain.links import DecidedLink, Founding, RequestID, Snapshot, Update, Updates
+from multipaxos.chain.messages import CatchUp, Decided, Envelope, Sync
 from multipaxos.configuration.config import Address, Config, built_in_config
 from multipaxos.loop.timers import BootTimeClock
 from multipaxos.runtime.codec import encode_envelope
@@ -157,6 +158,35 @@ def test_a_message_of_any_size_arrives_whole(either_pair: MessengerPair, size: i
 
     assert either_pair.received["B"] == [envelope]
     assert either_pair.refused == {"A": [], "B": []}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells what TCP has delivered")
+def test_no_catch_up_follows_links_that_wait_in_the_kernel() -> None:
+    link = Updates(
+        updates=(Update(request_id=RequestID("c", 1), command=("x" * 20_000,), since=1),)
+    )
+    first = sync_message("A", "B")
+    proposal = Accept(proposal_id=ProposalID(1, "A"), value=link)
+    accepts = [replace(first, message=proposal, instance=number) for number in (7, 8)]
+    catch_up = replace(accepts[-1], message=Decided(links=(DecidedLink(7, link),)))
+    last = replace(first, instance=8)
+    with closing(MessengerPair(tcp_only=True)) as pair:
+        sender, receiver = pair.servers.values()
+        receiver.stream_port.listener.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        sender.send(first)
+        pair.run_until(lambda: first in pair.received["B"])
+
+        for envelope in *accepts, catch_up, last:  # B reads nothing meanwhile.
+            sender.send(envelope)
+
+        pair.run_until(lambda: last in pair.received["B"])
+        assert pair.received["B"] == [first, *accepts, last]
+
+        def is_repeated_request_answered() -> bool:
+            sender.send(catch_up)
+            return catch_up in pair.received["B"]
+
+        pair.run_until(is_repeated_request_answered)
 
 
 def test_large_messages_in_both_directions_reuse_their_connections(

@@ -36,7 +36,7 @@ def test_while_tcp_works_every_datagram_fits_the_smallest_mtu(encryption_keys):
     connection = open_connection(server)
 
     for size in range(700, 1300):
-        server.messenger.send(envelope_from_a(accept_message(size)))
+        server.messenger.send(envelope_from_a(accept_message(size), instance=size))
 
     sizes = [len(datagram) for datagram, _ in server.reactor.sent_datagrams]
     assert max(sizes) + IPV6_AND_UDP_HEADER_BYTES == 1280

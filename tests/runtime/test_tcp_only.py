@@ -28,7 +28,7 @@ REFUSED = ("cannot reach B: Connection was refused by other side.", "127.0.0.1:7
 
 def short_message(sequence: int, size: int = 1) -> Envelope:
     """Return a short message from A to B."""
-    return envelope_from_a(accept_message(size, sequence))
+    return envelope_from_a(accept_message(size, sequence), instance=sequence)
 
 
 def connect(server: MessengerHarness, envelope: Envelope) -> FakeConnection:

@@ -130,22 +130,24 @@ def is_drained(transport: TcpTransport) -> bool:
     )
 
 
-def has_unacknowledged_bytes(transport: TcpTransport) -> bool:
+def count_unacknowledged_bytes(transport: TcpTransport) -> int:
     """
-    Return whether the other end of a plain TCP connection has yet to acknowledge some bytes.
+    Return how many bytes the other end of a plain TCP connection has yet to acknowledge.
 
-    Only Linux can tell, so the result is False elsewhere. It is also False for a TLS connection.
-    TLS needs no such check, because it already waits for the other end before closing.
+    Only Linux can tell, so the result is 0 elsewhere. It is also 0 for a TLS connection. TLS needs
+    no such check, because it already waits for the other end before closing.
     """
     if sys.platform != "linux" or not hasattr(type(transport), "writeSomeData"):
-        return False
+        return 0
     from fcntl import ioctl  # noqa: PLC0415 - Windows lacks it
     from termios import TIOCOUTQ  # noqa: PLC0415
 
     handle = getattr(transport, "socket", None)  # A closed transport has none.
     if handle is None or handle.family == socket.AF_UNIX:
-        return False
-    return not is_drained(transport) or any(ioctl(handle, TIOCOUTQ, bytes(4)))
+        return 0
+    twisted: Any = transport
+    buffered_bytes: int = len(twisted.dataBuffer) - twisted.offset + twisted._tempDataLen  # noqa: SLF001 - it has no public name
+    return buffered_bytes + int.from_bytes(ioctl(handle, TIOCOUTQ, bytes(4)), sys.byteorder)
 
 
 def discard_unsent(transport: TcpTransport) -> None:

@@ -35,8 +35,8 @@ from multipaxos.loop.reactor import (
     DelayedCall,
     TcpTransport,
     Timeout,
+    count_unacknowledged_bytes,
     discard_unsent,
-    has_unacknowledged_bytes,
     is_drained,
 )
 from multipaxos.loop.time_slices import SLICE_SECONDS
@@ -362,7 +362,7 @@ class ClientConnection(Protocol):
         # Keep the socket open until the client has received its replies. If another request arrived
         # at a closed socket, the operating system would reset the connection, and the replies still
         # in transit would be lost.
-        if self._lingers and has_unacknowledged_bytes(self.tcp):
+        if self._lingers and count_unacknowledged_bytes(self.tcp) > 0:
             self.request_input.clear()
             self._idle_timer.set(self.port.clock, LINGER_SECONDS, self._close_socket)
         else:

@@ -344,7 +344,7 @@ class PeerMessenger:
                 for address in addresses:
                     self.udp.send(datagram, receiver, address)
         elif size <= DATAGRAM_BYTES_MAX and self._stream_sender.already_carries(
-            envelope, addresses
+            payload, envelope, addresses
         ):
             return
         elif len(payload) <= MESSAGE_BYTES_MAX:

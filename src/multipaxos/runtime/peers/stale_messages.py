@@ -6,15 +6,18 @@ messages for seconds, and the needless links then fill the network. Dropping a m
 safe.
 """
 
+from collections import deque
 from collections.abc import Callable
 
-from composable_paxos import Accept
+from composable_paxos import Accept, ProposalID
 from multipaxos.chain.messages import Decided, Envelope
+from multipaxos.chain.replicated_value import MASTERS_NUMBER
+from multipaxos.speed.pipelining import AcceptEarly
 
 POSITION_SECONDS_MAX = 2.0
 """How long a peer's position is trusted. After a restart, the peer may be at an earlier link."""
-CATCH_UP_SECONDS_MAX = 5.0
-"""After this long, links are sent again on the same connection, in case the peer ignored them."""
+DECISIONS_MAX = 1024
+"""How many of a connection's recent messages that carry a decision are remembered."""
 
 
 class StaleAcceptFilter:
@@ -39,28 +42,67 @@ class StaleAcceptFilter:
         return type(envelope.message) is Accept and envelope.instance < self._own_link()
 
 
-class RepeatedCatchUpFilter:
+class RepeatedLinkFilter:
     """
-    Recognizes catch-ups that one TCP connection is already carrying.
+    Recognizes messages whose links are still on their way in one TCP connection.
 
-    On a slow network, a follower keeps asking while the answer is on its way. Each copy would delay
-    the next answer further.
+    Datagrams overtake that connection. They show a follower that it is behind, so it asks for the
+    links. Each answer would delay the next links further, and the follower would never catch up.
+
+    *undelivered_bytes* returns how much of the connection's data has yet to reach the peer. So a
+    peer that asks for a link that it has received is always answered. A message's *end* is the
+    number of bytes that the connection has carried up to and including that message.
     """
 
-    def __init__(self) -> None:
-        self._sent_links = range(0)
-        self._sent_at = 0.0
+    def __init__(self, undelivered_bytes: Callable[[], int]) -> None:
+        self._undelivered_bytes = undelivered_bytes
+        self._sent_bytes = 0
+        self._proposals: dict[int, tuple[ProposalID, int]] = {}
+        """The links that were proposed here, but not yet decided; with the proposal and its end."""
+        self._decisions: deque[tuple[range, int]] = deque(maxlen=DECISIONS_MAX)
+        """The links that each recent message lets the peer learn, and that message's end."""
 
-    def is_repeated(self, envelope: Envelope, *, now: float) -> bool:
-        """Return whether the first link in *envelope* was just sent. Otherwise note its links."""
+    def is_repeated(self, envelope: Envelope, *, size: int) -> bool:
+        """Return whether *envelope* is needless. Otherwise note that its *size* bytes are sent."""
         message = envelope.message
-        if type(message) is not Decided:
-            return False
-        first = message.links[0].number
-        sent = self._sent_links if now < self._sent_at + CATCH_UP_SECONDS_MAX else range(0)
-        if first in sent:
-            return True
-        start = sent.start if first == sent.stop else first
-        self._sent_links = range(start, message.links[-1].number + 1)
-        self._sent_at = now
+        end = self._sent_bytes + size
+        if type(message) is Decided:
+            links = range(message.links[0].number, message.links[-1].number + 1)
+            if self._is_repeated_catch_up(links):
+                return True
+            self._decisions.append((links, end))
+            self._proposals.clear()  # A peer that is behind refuses them.
+        elif type(message) is Accept or type(message) is AcceptEarly:
+            link, proposal_id = _proposal_in(envelope, message)
+            if self._is_repeated_proposal(link, proposal_id):
+                return True
+            self._note_decision(envelope.instance - 1, end)
+            self._proposals[link] = proposal_id, end
+        self._sent_bytes = end
         return False
+
+    def _is_repeated_catch_up(self, links: range) -> bool:
+        if links[-1] in self._proposals:
+            return False  # No other message here tells the peer that this link is decided.
+        ends = (end for sent_links, end in self._decisions if links[0] in sent_links)
+        return any(map(self._is_on_its_way, ends))
+
+    def _is_repeated_proposal(self, link: int, proposal_id: ProposalID) -> bool:
+        sent_id, end = self._proposals.get(link, (None, 0))
+        return sent_id == proposal_id and self._is_on_its_way(end)
+
+    def _note_decision(self, link: int, end: int) -> None:
+        """Note that a message tells the decision of *link*, as each proposal does for the last."""
+        if link in self._proposals:
+            self._decisions.append((range(link, link + 1), end))
+        self._proposals = {later: sent for later, sent in self._proposals.items() if later > link}
+
+    def _is_on_its_way(self, end: int) -> bool:
+        return end > self._sent_bytes - self._undelivered_bytes()
+
+
+def _proposal_in(envelope: Envelope, message: Accept | AcceptEarly) -> tuple[int, ProposalID]:
+    """Return the link that *message* is about, and the id of its proposal."""
+    if isinstance(message, AcceptEarly):
+        return message.link, ProposalID(MASTERS_NUMBER, envelope.sender)
+    return envelope.instance, message.proposal_id

@@ -21,7 +21,14 @@ from twisted.python.failure import Failure
 from typing_extensions import override
 
 from multipaxos.chain.messages import Envelope
-from multipaxos.loop.reactor import Reactor, TcpTransport, Timeout, is_drained, send
+from multipaxos.loop.reactor import (
+    Reactor,
+    TcpTransport,
+    Timeout,
+    count_unacknowledged_bytes,
+    is_drained,
+    send,
+)
 from multipaxos.runtime.peers.encryption import PeerEncryption
 from multipaxos.runtime.peers.frames import (
     ACK_BYTE,
@@ -30,7 +37,7 @@ from multipaxos.runtime.peers.frames import (
 )
 from multipaxos.runtime.peers.receiving import DropReason, MessageReceiver
 from multipaxos.runtime.peers.resolver import SocketAddress
-from multipaxos.runtime.peers.stale_messages import RepeatedCatchUpFilter
+from multipaxos.runtime.peers.stale_messages import RepeatedLinkFilter
 
 WAITING_BYTES_MAX = 16 * 2**20
 """
@@ -178,16 +185,18 @@ class StreamSender:
             duplicate = QueuedMessage(payload=payload, supersedes=True, is_duplicate=True)
             self.send(duplicate, receiver, *addresses)
             return False
-        if connection.already_carries(envelope):
+        if connection.already_carries(payload, envelope):
             return True
         if not connection.send_directly(payload):
             self.send(QueuedMessage(payload=payload, supersedes=False), receiver, *addresses)
         return True
 
-    def already_carries(self, envelope: Envelope, addresses: Sequence[SocketAddress]) -> bool:
-        """Return whether the small *envelope* is a catch-up that need not be sent again."""
+    def already_carries(
+        self, payload: bytes, envelope: Envelope, addresses: Sequence[SocketAddress]
+    ) -> bool:
+        """Return whether the links in the small *envelope* are on their way. If not, send it."""
         connection = self._connection_for_small_messages(envelope.receiver, addresses)
-        return connection is not None and connection.already_carries(envelope)
+        return connection is not None and connection.already_carries(payload, envelope)
 
     def _connection_for_small_messages(
         self, receiver: str, addresses: Sequence[SocketAddress]
@@ -219,7 +228,7 @@ class PeerQueue(ClientFactory):
         self._address = address
         self._waiting: OrderedDict[QueuedMessage, None] = OrderedDict()
         """The queued messages, oldest first, as an ordered set."""
-        self._waiting_bytes = 0
+        self.waiting_bytes = 0
         self.connection: SendingConnection | None = None
         self._connected_at = 0.0
         self._connector: Any = None
@@ -252,7 +261,7 @@ class PeerQueue(ClientFactory):
             for superseded in [queued for queued in self._waiting if queued.supersedes]:
                 self._remove(superseded)
         self._waiting[message] = None
-        self._waiting_bytes += len(message.payload)
+        self.waiting_bytes += len(message.payload)
         self._drop_oldest()
         if self.connection is not None:
             self.connection.wake()
@@ -292,7 +301,7 @@ class PeerQueue(ClientFactory):
 
     def _is_over_limit(self) -> bool:
         if not self._is_large:
-            return self._waiting_bytes > SHORT_WAITING_BYTES_MAX
+            return self.waiting_bytes > SHORT_WAITING_BYTES_MAX
         sizes = sorted(sum(map(len, (each.payload, *each.encrypted))) for each in self._waiting)
         return sum(sizes[:-2]) > WAITING_BYTES_MAX
 
@@ -310,13 +319,13 @@ class PeerQueue(ClientFactory):
 
     def _remove(self, message: QueuedMessage) -> None:
         del self._waiting[message]
-        self._waiting_bytes -= len(message.payload)
+        self.waiting_bytes -= len(message.payload)
 
     def _clear(self) -> int:
         """Empty the queue; return the number of messages lost."""
         count = sum(not message.is_duplicate for message in self._waiting)
         self._waiting.clear()
-        self._waiting_bytes = 0
+        self.waiting_bytes = 0
         return count
 
     def _report_drop(self, drop_reason: DropReason, reason: str) -> None:
@@ -400,7 +409,7 @@ class SendingConnection(Protocol):
         self._queue = queue
         self.in_flight: list[QueuedMessage] = []
         """The messages being sent. They stay here until the operating system has all of them."""
-        self._catch_ups = RepeatedCatchUpFilter()
+        self._repeated_links = RepeatedLinkFilter(self._count_undelivered_bytes)
         self._unwritten = memoryview(b"")
         """The part of the last message in *in_flight* that has not been written yet."""
         self._is_stalled = False
@@ -439,9 +448,14 @@ class SendingConnection(Protocol):
         if data.startswith(ACK_BYTE):
             self._acked_at = self._queue.reactor.seconds()
 
-    def already_carries(self, envelope: Envelope) -> bool:
-        """Return whether *envelope* is a catch-up that need not be sent again."""
-        return self._catch_ups.is_repeated(envelope, now=self._queue.reactor.seconds())
+    def already_carries(self, payload: bytes, envelope: Envelope) -> bool:
+        """Return whether the links in *envelope* are on their way. If not, it must be sent next."""
+        return self._repeated_links.is_repeated(envelope, size=len(payload))
+
+    def _count_undelivered_bytes(self) -> int:
+        """Count a little too much: the framing, and the written part of the messages in flight."""
+        queued_bytes = self._queue.waiting_bytes + sum(len(each.payload) for each in self.in_flight)
+        return queued_bytes + count_unacknowledged_bytes(self.tcp)
 
     @property
     def is_recently_acked(self) -> bool:
