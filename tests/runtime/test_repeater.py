@@ -7,6 +7,8 @@ from harness.virtual.cluster import Cluster
 
 from multipaxos.runtime.codec.envelopes import decode_envelope
 
+LONG_VALUE = "x" * 2000
+
 
 class DatagramCluster(Cluster):
     """Messages pass through the real messengers. The test names the kinds that are lost."""
@@ -22,7 +24,7 @@ class DatagramCluster(Cluster):
 
     def _connect_to_network(self, server):
         messenger = server.messenger
-        messenger.address_book.destinations = lambda uid: [self.config.server(uid).peer]
+        messenger.address_book.destinations = lambda uid: [self._address_of(uid)]
         messenger.udp.send = self._send_datagram
 
         def count_and_repeat(payload, envelope):
@@ -44,9 +46,12 @@ class DatagramCluster(Cluster):
 
     def _deliver_datagram(self, datagram, envelope):
         if server := self.servers.get(envelope.receiver):
-            address = self.config.server(envelope.sender).peer
             server.messenger.address_book.accepts_known_source = lambda *_: True
-            server.messenger.receive([(datagram, (address.host, address.port))])
+            server.messenger.receive([(datagram, self._address_of(envelope.sender))])
+
+    def _address_of(self, uid):
+        address = self.config.server(uid).peer
+        return address.host, address.port
 
     def seconds_for(self, command, uid):
         began_at = self.reactor.seconds()
@@ -82,6 +87,29 @@ def test_a_lost_datagram_delays_a_request_briefly(role, command, lost):
     assert cluster.losses.total() == 0
     assert seconds < 0.1
     assert cluster.ask("GET n") == ("1" if command == "INCR n" else None)
+
+
+def test_a_lost_reply_to_a_long_proposal_delays_a_write_briefly():
+    cluster = DatagramCluster()
+    cluster.warm_up()
+    cluster.losses["Accepted"] = 1
+
+    seconds = cluster.seconds_for(f"SET k {LONG_VALUE}", cluster.master)
+
+    assert cluster.losses.total() == 0
+    assert seconds < 0.1
+
+
+def test_a_follower_does_not_repeat_a_long_write():
+    cluster = DatagramCluster()
+    cluster.warm_up()
+    cluster.losses["Accepted"] = 1000
+    cluster.repeated.clear()
+
+    cluster.connect(cluster.follower, f"SET k {LONG_VALUE}")
+    cluster.run(0.4)
+
+    assert cluster.repeated["Forward"] == 0
 
 
 def test_a_lost_renewal_does_not_end_the_lease():

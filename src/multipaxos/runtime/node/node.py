@@ -157,7 +157,7 @@ class Node:
         )
         self.messenger.blocked_tcp.on_change = self.log.report_tcp_status
         self._repeater = Repeater(replica, clock, self.messenger.repeat)
-        self.messenger.on_packet = self._repeater.add
+        self.messenger.on_repeatable = self._repeater.add
         self.last_heard = self.messenger.last_heard  # The time of each peer's last message.
         self.connectivity = ConnectivityMonitor(
             replica,

@@ -203,8 +203,8 @@ class PeerMessenger:
             self, self.encryption, rng or SystemRandom(), tcp_only=tcp_only
         )
         self._uses_udp = not tcp_only
-        self.on_packet: Callable[[bytes, Envelope], None] = lambda *_: None
-        """Called with each message that is sent as a datagram of one packet."""
+        self.on_repeatable: Callable[[bytes, Envelope], None] = lambda *_: None
+        """Called with each message that fits a datagram, unless all messages go by TCP."""
 
     def listen(self, reactor: Reactor, address: Address | None = None) -> None:
         """
@@ -264,8 +264,8 @@ class PeerMessenger:
             return
         overhead_bytes = self.encryption.overhead_bytes
         is_packet = self._uses_udp and len(payload) + overhead_bytes <= UNFRAGMENTED_BYTES
-        if is_packet:
-            self.on_packet(payload, envelope)
+        if self._uses_udp and len(payload) <= DATAGRAM_BYTES_MAX:
+            self.on_repeatable(payload, envelope)
         address = self.address_book.cached_addresses.get(receiver)
         if is_packet and address and not overhead_bytes and not self.blocked_tcp.peers:
             self.udp.send(payload, receiver, address)
@@ -275,7 +275,7 @@ class PeerMessenger:
             self._route(payload, envelope)
 
     def repeat(self, payload: bytes, envelope: Envelope) -> None:
-        """Send a message again that was passed to ``on_packet``."""
+        """Send a message again that was passed to ``on_repeatable``."""
         self._route(payload, envelope)
 
     def send_removal_notice(self, message: bytes, address: SocketAddress) -> None:

@@ -1,10 +1,12 @@
 """
-Repeats an unanswered datagram long before the protocol would retransmit it.
+Repeats an unanswered request long before the protocol would retransmit it.
 
 While a server is down, one lost datagram can stop all writes. The protocol waits a whole
 ``retransmit_seconds``, because it knows nothing of the network's delay. To the protocol, a repeated
-datagram is a duplicate that the network has made, so repeating is always safe. Longer messages go
-by TCP, which repeats lost packets itself.
+datagram is a duplicate that the network has made, so repeating is always safe.
+
+A longer proposal goes by TCP, but its reply is a datagram. So it is repeated too, unless its
+connection still carries the first copy.
 """
 
 from collections import deque
@@ -15,11 +17,13 @@ from composable_paxos import Accept
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.messages import Envelope, Forward
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.runtime.peers.frames import UNFRAGMENTED_BYTES
 from multipaxos.runtime.ports import Clock
 from multipaxos.speed.heartbeats import RenewLease
 from multipaxos.speed.pipelining import AcceptEarly
 
-REPEATED_TYPES = frozenset({Accept, AcceptEarly, Forward, RenewLease})
+PROPOSAL_TYPES = frozenset({Accept, AcceptEarly})
+REPEATED_TYPES = PROPOSAL_TYPES | {Forward, RenewLease}
 """The requests of a working cluster. A lost reply is recovered by repeating its request."""
 REPEATS_MAX = 2
 WAIT_FACTOR = 3
@@ -56,8 +60,9 @@ class Repeater:
         self._is_timer_set = False
 
     def add(self, payload: bytes, envelope: Envelope) -> None:
-        """Note that *envelope*, encoded as *payload*, is being sent in a single packet."""
-        if type(envelope.message) in REPEATED_TYPES:
+        """Note that *envelope*, encoded as *payload*, is being sent."""
+        types = PROPOSAL_TYPES if len(payload) > UNFRAGMENTED_BYTES else REPEATED_TYPES
+        if type(envelope.message) in types:
             request = _SentRequest(payload, envelope, self._clock.seconds(), self._replica.lease)
             self._requests.append(request)
             if not self._is_timer_set:
