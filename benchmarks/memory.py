@@ -1,24 +1,26 @@
 """
-Whether a quarter of the memory fits: ``python benchmarks/memory.py [KIND ...]``. Needs Linux.
+Whether a quarter of the memory fits: ``python benchmarks/memory.py [KIND ...]``.
 
 Three replicas of an application join a cluster, and fill it with one kind of data. One replica is
 killed, and all data is overwritten and backed up. Then that replica returns and catches up, which
 makes it hold the data twice.
+
+Each replica's memory is limited as in a container. That needs Linux with cgroup v1, and root.
 """
 
 import os
 import secrets
+import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
 import click
-import psutil
 import redis
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
@@ -33,6 +35,8 @@ from multipaxos.instruments.cli.server_harness import PROGRAM, free_ports
 
 MIB = 2**20
 LIMIT_MIB = 1024
+SMALL_KEYS_MIB = 90
+"""How much the guide to deployment promises for small keys."""
 VALUE_BYTES = 16 * 1024
 BATCH_BYTES = MIB
 BATCH_COMMANDS_MAX = 2000
@@ -74,7 +78,7 @@ class Kind(NamedTuple):
     write: Callable[[int, Random], tuple[Any, ...]]
     charged_mib: int = LIMIT_MIB // 4
     is_limited: bool = True
-    """If false, the processes have no limit, so that the run shows how much memory they need."""
+    """If false, the replicas have no limit, so that the run shows how much memory they need."""
 
 
 KINDS = {
@@ -85,10 +89,9 @@ KINDS = {
     "chinese": Kind("Chinese text", lambda n, rng: ("SET", n, chinese_text(rng))),
     "binary": Kind("binary", lambda n, rng: ("SET", n, rng.randbytes(VALUE_BYTES))),
     "small": Kind(
-        "values of 100 bytes with an expiry, without a limit",
+        "values of 100 bytes with an expiry",
         lambda n, rng: ("SETEX", f"key:{n:09}", 9999, ascii_text(rng, 100)),
-        charged_mib=LIMIT_MIB // 16,
-        is_limited=False,
+        charged_mib=SMALL_KEYS_MIB,
     ),
     "reserve": Kind(
         "ASCII, as much as with the whole reserve, without a limit",
@@ -99,11 +102,33 @@ KINDS = {
 }
 
 
-class Replica:
-    """An application with the server and the proxy that it starts."""
+@contextmanager
+def memory_group(*, is_limited: bool) -> Iterator[Path]:
+    """Yield a new cgroup below that of this process. It must be empty in the end."""
+    lines = Path("/proc/self/cgroup").read_text().splitlines()
+    own_groups = dict(line.split(":", 2)[1:] for line in lines)
+    if "memory" not in own_groups or os.geteuid() != 0:
+        raise BenchmarkError("Limiting the memory needs cgroup v1, and root.")
+    group = Path(f"/sys/fs/cgroup/memory{own_groups['memory']}/multipaxos-{secrets.token_hex(4)}")
+    group.mkdir()
+    try:
+        if is_limited:
+            (group / "memory.swappiness").write_text("0")
+            (group / "memory.limit_in_bytes").write_text(str(LIMIT_MIB * MIB))
+        yield group
+    finally:
+        wait_for("an empty cgroup", lambda: not (group / "cgroup.procs").read_text())
+        group.rmdir()
 
-    def __init__(self, programs: Processes, me: str, peers: list[str], secret: str) -> None:
+
+class Replica:
+    """An application with the server and the proxy that it starts, all in one cgroup."""
+
+    def __init__(
+        self, programs: Processes, me: str, peers: list[str], secret: str, *, is_limited: bool
+    ) -> None:
         self._programs = programs
+        self._group = programs.cleanup.enter_context(memory_group(is_limited=is_limited))
         self._me = me
         self._folder = programs.directory / me
         self._folder.mkdir()
@@ -113,14 +138,13 @@ class Replica:
             "MULTIPAXOS_SECRET": secret,
             "MULTIPAXOS_STATE_DIR": str(self._folder),
         }
-        self._started: list[psutil.Process] = []
+        self._started: set[int] = set()
         programs.cleanup.callback(self._kill_processes)
 
-    def start(self, *, is_limited: bool) -> None:
+    def start(self) -> None:
         """Start the application."""
         (self._folder / "url").unlink(missing_ok=True)
-        limit = ["prlimit", f"--data={LIMIT_MIB * MIB}"] if is_limited else []
-        command = [*limit, sys.executable, "-c", APPLICATION, str(self._folder)]
+        command = self._in_group(sys.executable, "-c", APPLICATION, str(self._folder))
         self._programs.start(self._me, command, **self._variables)
 
     def wait_until_ready(self) -> None:
@@ -130,7 +154,7 @@ class Replica:
 
     def run(self, *arguments: str) -> bool:
         """Run ``multipaxos`` in the replica; return whether it succeeded."""
-        command = [*PROGRAM, *arguments]
+        command = self._in_group(*PROGRAM, *arguments)
         variables = os.environ | self._variables
         ended = subprocess.run(command, env=variables, capture_output=True, check=False)  # noqa: S603
         return ended.returncode == 0
@@ -148,29 +172,28 @@ class Replica:
     def peaks_mib(self) -> list[float]:
         """Return the peak of each process; raise BenchmarkError if one has ended."""
         log = (self._folder / "server.log").read_text()
-        if self._processes() != self._started or "out of memory" in log:
+        has_kills = (
+            "oom_kill 0" not in (self._group / "memory.oom_control").read_text().splitlines()
+        )
+        if has_kills or self._processes() != self._started:
             raise BenchmarkError(f"A process of {self._me} has ended:\n{log[-2000:]}")
-        return [megabytes_of(process.pid, "VmHWM") * 1e6 / MIB for process in self._started]
+        return [megabytes_of(pid, "VmHWM") * 1e6 / MIB for pid in self._started]
 
     def kill(self) -> None:
         """Kill all processes of the replica."""
         self._programs.kill(self._me)
         self._kill_processes()
 
-    def _processes(self) -> list[psutil.Process]:
-        # The server and the proxy detach themselves, but their arguments name the folder.
-        return [
-            process
-            for process in psutil.process_iter(["cmdline"])
-            if any(
-                Path(word).is_relative_to(self._folder) for word in process.info["cmdline"] or ()
-            )
-        ]
+    def _in_group(self, *command: str) -> list[str]:
+        return ["sh", "-c", 'echo $$ >"$0" && exec "$@"', f"{self._group}/cgroup.procs", *command]
+
+    def _processes(self) -> set[int]:
+        return set(map(int, (self._group / "cgroup.procs").read_text().split()))
 
     def _kill_processes(self) -> None:
-        for process in self._processes():
-            with suppress(psutil.NoSuchProcess):
-                process.kill()
+        for pid in self._processes():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
 
 
 def charged_bytes(client: redis.Redis) -> int:
@@ -205,9 +228,9 @@ def measure(kind: Kind, programs: Processes) -> tuple[str, ...]:
     """Take all steps with one *kind* of data, and return its row of the table."""
     peers = [f"{LOOPBACK}:{port}" for port in free_ports(3, socket.SOCK_STREAM)]
     secret = secrets.token_hex()
-    replicas = [Replica(programs, me, peers, secret) for me in peers]
+    replicas = [Replica(programs, me, peers, secret, is_limited=kind.is_limited) for me in peers]
     for replica in replicas:
-        replica.start(is_limited=kind.is_limited)
+        replica.start()
     for replica in replicas:
         replica.wait_until_ready()
     follower, _, master = sorted(replicas, key=Replica.is_master)
@@ -220,7 +243,7 @@ def measure(kind: Kind, programs: Processes) -> tuple[str, ...]:
         charged_mib = charged_bytes(client) / MIB
     if not master.run("backup", str(programs.directory / "backup")):
         raise BenchmarkError("The backup failed.")
-    follower.start(is_limited=kind.is_limited)
+    follower.start()
     follower.wait_until_ready()
     peaks = [replica.peaks_mib() for replica in replicas]
     figures = charged_mib, filled_mib, max(map(max, peaks)), max(map(sum, peaks))
