@@ -75,7 +75,7 @@ WRITE_WINDOW_CHARACTERS_MIN = 6 * 1024
 A server or a proxy keeps writes of this total size in flight, however slow the cluster is.
 
 A thin network must have capacity to spare at this size. A follower that has fallen behind gets each
-link several times, and would otherwise never catch up.
+link as a proposal and again in a catch-up, and would otherwise never gain on the master.
 """
 
 REDIS_CLIENT_PATIENCE_SECONDS = 5.0

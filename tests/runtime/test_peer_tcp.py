@@ -54,6 +54,10 @@ def accept_message(size: int, sequence: int = 1, proposer: str = "A") -> Accept:
     return Accept(proposal_id=ProposalID(2, proposer), value=Updates(updates=(update,)))
 
 
+def proposal_for_link(number: int, *, size: int) -> Envelope:
+    return envelope_from_a(accept_message(size, number), instance=number)
+
+
 def read_frames(stream: bytes) -> list[bytes]:
     reader = FrameReader()
     reader.feed(stream)
@@ -245,14 +249,14 @@ def test_the_queue_for_a_peer_that_does_not_read_is_bounded() -> None:
     count = stream_sender.WAITING_BYTES_MAX // MEBIBYTE + 10
 
     for sequence in range(1, count + 1):
-        server.messenger.send(envelope_from_a(accept_message(MEBIBYTE, sequence)))
+        server.messenger.send(proposal_for_link(sequence, size=MEBIBYTE))
     buffered_bytes = len(connection.value())  # type: ignore[no-untyped-call]
     sent = read_frames(connection.drain())
 
     queued_count = count - server.messenger.refused[DropReason.QUEUE_FULL]
     assert buffered_bytes == stream_sender.CHUNK_BYTES + 4
     assert sent[1:] == [
-        encode_envelope(envelope_from_a(accept_message(MEBIBYTE, sequence)))
+        encode_envelope(proposal_for_link(sequence, size=MEBIBYTE))
         for sequence in range(count - queued_count + 1, count + 1)
     ]
     assert queued_count == 17
@@ -264,7 +268,7 @@ def test_two_messages_above_the_limit_of_the_queue_wait_beside_smaller_ones(
 ) -> None:
     monkeypatch.setattr(stream_sender, "WAITING_BYTES_MAX", MEBIBYTE)
     sizes = [MEBIBYTE, 2 * MEBIBYTE, MEBIBYTE // 4, 3 * MEBIBYTE, MEBIBYTE // 4]
-    envelopes = [envelope_from_a(accept_message(size, n)) for n, size in enumerate(sizes)]
+    envelopes = [proposal_for_link(number, size=size) for number, size in enumerate(sizes)]
     server = MessengerHarness()
     server.messenger.send(envelopes[0])
     connection = server.last_attempt.succeed()

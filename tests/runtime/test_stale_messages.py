@@ -74,9 +74,10 @@ def sender(request, monkeypatch):
     return Sender(monkeypatch, tcp_only=request.param)
 
 
-def catch_up(first, last):
-    links = (DecidedLink(number, accept_message(2000).value) for number in range(first, last + 1))
-    return envelope_from_a(Decided(links=tuple(links)), instance=20)
+def catch_up(first, last, *, link_size=2000, instance=20):
+    link = accept_message(link_size).value
+    links = tuple(DecidedLink(number, link) for number in range(first, last + 1))
+    return envelope_from_a(Decided(links=links), instance=instance)
 
 
 def accept(link, ballot=2):
@@ -161,6 +162,21 @@ def test_links_that_wait_in_the_queue_are_on_their_way_too():
         server.messenger.send(envelope)
 
     assert len(read_frames(connection.drain())) == 2
+
+
+@pytest.mark.parametrize("tcp_only", [False, True])
+def test_a_catch_up_that_exceeds_a_datagram_is_not_repeated_either(tcp_only):
+    server = MessengerHarness(tcp_only=tcp_only)
+    server.messenger.send(catch_up(1, 4, link_size=60_000))
+    connection = server.last_attempt.succeed()
+    connection.drain()
+
+    for instance in range(20, 30):  # The peer asks again, while the master moves on.
+        server.messenger.send(catch_up(5, 8, link_size=60_000, instance=instance))
+    assert len(read_frames(connection.drain())) == 1
+
+    server.messenger.send(catch_up(5, 8, link_size=60_000, instance=30))
+    assert len(read_frames(connection.drain())) == 1
 
 
 def test_links_are_sent_again_while_tcp_may_be_blocked():

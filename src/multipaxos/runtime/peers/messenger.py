@@ -343,18 +343,14 @@ class PeerMessenger:
             for datagram in self.encryption.encrypt(payload, receiver):
                 for address in addresses:
                     self.udp.send(datagram, receiver, address)
-        elif size <= DATAGRAM_BYTES_MAX and self._stream_sender.already_carries(
-            payload, envelope, addresses
-        ):
-            return
-        elif len(payload) <= MESSAGE_BYTES_MAX:
+        elif len(payload) > MESSAGE_BYTES_MAX:
+            reason = f"cannot be sent: {len(payload)} bytes, more than {MESSAGE_BYTES_MAX}"
+            self.report_drop(DropReason.UNSENDABLE, reason, addresses[0])
+        elif not self._stream_sender.already_carries(payload, envelope, addresses):
             # A CatchUp holds a copy of the whole state, so it makes any queued CatchUp obsolete.
             supersedes = isinstance(envelope.message, CatchUp)
             message = QueuedMessage(payload=payload, supersedes=supersedes, encrypted=encrypted)
             self._stream_sender.send(message, receiver, *addresses)
-        else:
-            reason = f"cannot be sent: {len(payload)} bytes, more than {MESSAGE_BYTES_MAX}"
-            self.report_drop(DropReason.UNSENDABLE, reason, addresses[0])
 
     def receive(self, messages: Iterable[IncomingMessage], *, via_tcp: bool = False) -> None:
         """

@@ -160,7 +160,7 @@ class StreamSender:
             reason = f"cannot reach {receiver}: the socket is closed"
             self.message_receiver.report_drop(DropReason.UNREACHABLE, reason, addresses[0])
             return
-        is_large = len(message.payload) > DATAGRAM_BYTES_MAX
+        is_large = _exceeds_datagram(message.payload)
         queues = self._queues.setdefault((receiver, is_large), {})
         for old_address in queues.keys() - addresses:
             # The peer has left this address and will never close the old connection, so we do.
@@ -179,7 +179,7 @@ class StreamSender:
         If not, the caller must also send the datagram, because TCP may be blocked.
         """
         receiver = envelope.receiver
-        connection = self._connection_for_small_messages(receiver, addresses)
+        connection = self._connection_for(payload, receiver, addresses)
         if connection is None or not connection.is_recently_acked:
             # Only the newest copy waits. The others would be stale by the time that TCP works.
             duplicate = QueuedMessage(payload=payload, supersedes=True, is_duplicate=True)
@@ -194,15 +194,19 @@ class StreamSender:
     def already_carries(
         self, payload: bytes, envelope: Envelope, addresses: Sequence[SocketAddress]
     ) -> bool:
-        """Return whether the links in the small *envelope* are on their way. If not, send it."""
-        connection = self._connection_for_small_messages(envelope.receiver, addresses)
+        """Return whether the links in *envelope* are on their way. If not, it must be sent next."""
+        connection = self._connection_for(payload, envelope.receiver, addresses)
         return connection is not None and connection.already_carries(payload, envelope)
 
-    def _connection_for_small_messages(
-        self, receiver: str, addresses: Sequence[SocketAddress]
+    def _connection_for(
+        self, payload: bytes, receiver: str, addresses: Sequence[SocketAddress]
     ) -> "SendingConnection | None":
-        queue = self._queues.get((receiver, False), {}).get(addresses[0])
+        queue = self._queues.get((receiver, _exceeds_datagram(payload)), {}).get(addresses[0])
         return queue.connection if queue and len(addresses) == 1 else None
+
+
+def _exceeds_datagram(payload: bytes) -> bool:
+    return len(payload) > DATAGRAM_BYTES_MAX
 
 
 class PeerQueue(ClientFactory):
