@@ -119,7 +119,7 @@ def to_charter(member_list: MemberList) -> Charter:
     members = tuple(
         charter.Member(
             uid=member.uid,
-            # A member votes if it has an birth. The actual id does not matter.
+            # A member votes if it has a birth id. The actual id does not matter.
             birth="known" if member.votes else "",
             peer=member.peer or "",
             client=member.client or "",
