@@ -278,6 +278,16 @@ tests:
           - {labels: 'ALERTS{alertname="MultipaxosUsersDiffer", alertstate="firing", job="multipaxos", severity="critical"}', value: 1}
           - {labels: 'ALERTS{alertname="MultipaxosOutsiderCalls", alertstate="firing", job="multipaxos", severity="warning"}', value: 1}
 
+  - name: a firewall passes only UDP to one server
+    interval: 30s
+    input_series:
+      - {series: 'multipaxos_peer_tcp_blocked{job="multipaxos", instance="a", peer="B", port="7101"}', values: "1x4"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 1m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="MultipaxosTcpBlocked", alertstate="firing", job="multipaxos", instance="a", peer="B", port="7101", severity="warning"}', value: 1}
+
   - name: two chains, as seen by Prometheus, by a server and by a proxy; a server that has no chain yet is none
     interval: 30s
     input_series:

@@ -41,6 +41,16 @@ groups:
           description: "One more failure would stop the cluster."
           action: "Start or replace the silent members."
 
+      - alert: MultipaxosTcpBlocked
+        expr: multipaxos_peer_tcp_blocked == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} cannot reach {{ $labels.peer }} by TCP, on port {{ $labels.port }}"
+          description: "Small writes pass by UDP, but a large write can stop the cluster."
+          action: "Open the port for TCP between the servers. No restart is needed."
+
       - alert: MultipaxosServerBehind
         expr: multipaxos_behind_seconds > 60
         for: 2m

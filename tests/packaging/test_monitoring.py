@@ -70,6 +70,7 @@ def exported_series() -> dict[str, set[str]]:
     server = MonitoredServer(3)
     server.peer_silence_seconds = {"B": 1.0, "C": None}
     server.sample_peer_clock("B")
+    server.node.messenger.blocked_tcp.peers.add("B")
     server.node.certificate = SimpleNamespace(expires_at=datetime.now(UTC), reload_error=None)
     labels_by_series: dict[str, set[str]] = {
         name: set(labels) for name, labels in BUILT_IN_SERIES.items()

@@ -96,6 +96,7 @@ class ServerMonitor(Collector):
             "peer",
             silence_seconds,
         )
+        yield self._blocked_tcp()
         yield _gauge("members", "Servers that vote.", len(replica.voters))
         yield _gauge(
             "failures_tolerated",
@@ -173,6 +174,15 @@ class ServerMonitor(Collector):
             (reason.value,): server.messenger.refused[reason] for reason in DropReason
         }
         yield counter("datagrams_refused", help_text, ["reason"], refused)
+
+    def _blocked_tcp(self) -> Metric:
+        help_text = "1 for each running server whose peer port cannot be reached by TCP."
+        family = GaugeMetricFamily(
+            "multipaxos_peer_tcp_blocked", help_text, labels=["peer", "port"]
+        )
+        for uid, address in self._server.health.peers_without_tcp().items():
+            family.add_metric([uid, str(address.port)], 1)
+        return family
 
     def _identity(self) -> Metric:
         labels = {

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.configuration.address import Address
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, DiskSpace, Health, disk_space_at
@@ -103,6 +104,7 @@ def active_alarms(
             "that TCP and large packets pass between the servers"
         )
         yield "MultipaxosNobodyDecides", description
+    yield from _blocked_tcp_alarms(health.peers_without_tcp())
     behind_seconds = health.behind_seconds
     if behind_seconds > BEHIND_SECONDS:
         yield (
@@ -136,6 +138,15 @@ def active_alarms(
             "MultipaxosDiskNearlyFull",
             f"has {free_gb:.1f} GB of disk left, and a state of {state_gb:.1f} GB",
         )
+
+
+def _blocked_tcp_alarms(addresses: Mapping[str, Address]) -> Iterator[tuple[str, str]]:
+    peers = " or ".join(
+        f"{uid} ({address.host}, port {address.port})" for uid, address in addresses.items()
+    )
+    if peers:
+        advice = "allow TCP as well as UDP between the servers, or a large write can stop them"
+        yield "MultipaxosTcpBlocked", f"cannot reach {peers} by TCP: {advice}"
 
 
 def _state_size_alarms(replica: BaseReplicatedValue, bytes_max: int) -> Iterator[tuple[str, str]]:

@@ -8,8 +8,10 @@ from math import inf
 from pathlib import Path
 from typing import Generic, TypeVar
 
+from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.configuration.address import Address
 from multipaxos.runtime.node.clock_rates import ClockRates
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.probing_peers import ProbingPeer
@@ -84,6 +86,7 @@ class Health:
         """For each reason, the time of the last poll that found a new refusal."""
         self._probing_peers = messenger.probing_peers
         """The servers that have recently contacted this server, members or not."""
+        self._messenger = messenger
         self._replica = replica
         self._now = now
         self._chain_id = replica.chain_id
@@ -139,6 +142,20 @@ class Health:
             self._undecided_link = link
             self._undecided_since = self._now()
         self.undecided_seconds = self._now() - self._undecided_since
+
+    def check_tcp(self, *, unresponsive_peers: set[PeerID]) -> None:
+        """Keep checking the TCP ports of the peers that run; to be called every second or so."""
+        self._messenger.tcp_checks.update(set(self._replica.peers) - unresponsive_peers)
+
+    def peers_without_tcp(self) -> dict[PeerID, Address]:
+        """Return the address of each peer that can be reached by UDP, but not by TCP."""
+        messenger = self._messenger
+        blocked = messenger.tcp_checks.blocked_peers | messenger.blocked_tcp.peers
+        return {
+            uid: address
+            for uid in self._replica.peers
+            if uid in blocked and (address := messenger.address_book.address_of(uid))
+        }
 
     def peers_of_other_chains(self) -> list[ProbingPeer]:
         """Return the servers that have contacted this one but have a different chain."""

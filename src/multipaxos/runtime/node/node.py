@@ -628,6 +628,7 @@ class Node:
         self._check_disk()
         self.health.poll()
         self.connectivity.poll()
+        self.health.check_tcp(unresponsive_peers=self.connectivity.unresponsive_peers())
         reaches_majority = self.replica.quorums.can_decide(self.connectivity.responsive_voters())
         self.health.check_progress(reaches_majority=reaches_majority)
         self._removal_notifier.poll()

@@ -68,6 +68,7 @@ from multipaxos.runtime.peers.resolver import SocketAddress, look_up_listen_addr
 from multipaxos.runtime.peers.stale_messages import StaleAcceptFilter
 from multipaxos.runtime.peers.stream_port import StreamPort
 from multipaxos.runtime.peers.stream_sender import QueuedMessage, StreamSender
+from multipaxos.runtime.peers.tcp_checks import TcpChecks
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.thresholds import LARGE_MESSAGE_BYTES
 
@@ -167,6 +168,7 @@ class PeerMessenger:
         self.blocked_tcp = BlockedTcpDetector(
             self.last_heard, now, config.settings.retransmit_seconds
         )
+        self.tcp_checks = TcpChecks(self.address_book)
         self.on_large_message: Callable[[], None] = lambda: None
         """Called just before a large message is encoded, and just before one is delivered."""
         self._announcer: LargeMessageAnnouncer | None = None
@@ -228,6 +230,7 @@ class PeerMessenger:
         self.large_messages.start(reactor)
         self._announcer = LargeMessageAnnouncer(reactor, self._send_notice)
         self._stream_sender.start(reactor, local_address[0])
+        self.tcp_checks.start(reactor, local_address[0])
         self.address_book.resolver.start(reactor, family)
 
     def close(self) -> None:
@@ -237,6 +240,7 @@ class PeerMessenger:
         if self._announcer is not None:
             self._announcer.close()
         self._stream_sender.close()
+        self.tcp_checks.close()
         self.stream_port.close()
         self.udp.close()
 
