@@ -1,5 +1,6 @@
 """A send window shrinks for the delay that its own requests cause, and not for a distance."""
 
+from collections import Counter
 from itertools import count
 
 from multipaxos.send_window import PERIOD_SECONDS, SendWindow
@@ -70,3 +71,52 @@ def test_the_delay_does_not_creep_up_in_a_long_overload():
     crowd.run(30 * PERIOD_SECONDS, answer_seconds=lambda number: number * seconds_per_request)
 
     assert len(crowd.window.in_flight) * seconds_per_request < 1
+
+
+def window_with_backlog(**sizes_by_group):
+    """Return a window at its minimum. Each request is a group's name and a number."""
+    window = SendWindow(target_seconds=0.25, size_min=SIZE_MIN)
+    window.add("lost", size=SIZE, now=0, deadline=1)
+    window.remove("lost", now=0, is_answered=False)
+    for group, size in sizes_by_group.items():
+        add_backlog(window, group, size)
+    return window
+
+
+def add_backlog(window, group, size):
+    for number in range(1000):
+        window.add((group, number), size=size, now=0, deadline=3600, group=group)
+
+
+def count_groups_sent(window, *, requests):
+    """Let the requests in flight fail one by one, and count the groups of those that follow."""
+    sent = []
+    while len(sent) < requests:
+        window.remove(next(iter(window.in_flight)), now=0, is_answered=False)
+        sent += window.take_ready(0)
+    return Counter(group for group, _ in sent[:requests])
+
+
+def test_groups_get_equal_shares_of_the_size():
+    window = window_with_backlog(large=4 * SIZE, small=SIZE)
+
+    assert count_groups_sent(window, requests=100) == {"large": 20, "small": 80}
+
+
+def test_a_group_that_was_idle_gets_no_more_than_its_share():
+    window = window_with_backlog(early=SIZE)
+    count_groups_sent(window, requests=500)
+
+    add_backlog(window, "late", SIZE)
+
+    assert count_groups_sent(window, requests=100) == {"early": 50, "late": 50}
+
+
+def test_a_request_that_is_retried_in_another_group_is_sent_once():
+    """A store may send its retry through a proxy."""
+    window = window_with_backlog(others=SIZE)
+
+    for group in "first", "second":
+        window.add(("retried", 0), size=SIZE, now=0, deadline=3600, group=group)
+
+    assert count_groups_sent(window, requests=10)["retried"] == 1

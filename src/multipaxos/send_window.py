@@ -6,17 +6,31 @@ cluster that is sent more than it can serve soon works only for callers that hav
 servers prevent that by sending only as much as is answered in good time.
 """
 
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Hashable
+from dataclasses import dataclass, field
 from math import inf
+from operator import attrgetter
 from typing import Generic, TypeVar
 
 R = TypeVar("R", bound=Hashable)
 
 INITIAL_SIZE = 256 * 1024
 """The limit of a new window. It lets a burst to a healthy cluster leave at once."""
+CHARGED_SIZE_MAX = 64 * 1024
+"""The most that a request takes of its group's share. A huge one would stall the whole group."""
 PERIOD_SECONDS = 10.0
 """The quickest answer is measured over the current period of this length, and the one before."""
+
+
+@dataclass(slots=True, eq=False)
+class _Queue(Generic[R]):
+    """The waiting requests of one group."""
+
+    sent_size: int = 0
+    """The total size that this queue has sent. The queue with the smallest total goes next."""
+    requests: OrderedDict[R, tuple[int, float]] = field(default_factory=OrderedDict)
+    """The size and the deadline of each request, oldest first."""
 
 
 class SendWindow(Generic[R]):
@@ -29,9 +43,10 @@ class SendWindow(Generic[R]):
     An answer with more delay cuts it to half of what was in flight, or further if it is very late.
     A request without an answer is not replaced by another one. The limit is at least *size_min*.
 
-    The oldest waiting request goes next, unless it has too little time left for an answer. That
-    shows an overload, in which some requests must fail. The newest then goes next, so that those
-    that are sent succeed.
+    Each *group* of requests has its own queue, and the queues get equal shares of what is sent
+    (fair queuing). Within a queue, the oldest request goes next, unless it has too little time left
+    for an answer. That shows an overload, in which some requests must fail. The newest then goes
+    next, so that those that are sent succeed.
 
     With *deadlines_are_guesses*, a request that still waits after its deadline has a more patient
     caller than was assumed, and goes next.
@@ -42,11 +57,14 @@ class SendWindow(Generic[R]):
     def __init__(
         self, *, target_seconds: float, size_min: int, deadlines_are_guesses: bool = False
     ) -> None:
-        self.waiting: OrderedDict[R, tuple[int, float]] = OrderedDict()
-        """The size and the deadline of each waiting request, oldest first."""
+        self.target_seconds = target_seconds
+        self.waiting: dict[R, _Queue[R]] = {}
+        """The queue of each waiting request."""
         self.in_flight: dict[R, tuple[int, float]] = {}
         """The size of each request in flight, and when it was sent."""
-        self._target_seconds = target_seconds
+        self._queues: defaultdict[Hashable, _Queue[R]] = defaultdict(_Queue)
+        self._last_sent_size = 0
+        """The *sent_size* of the queue that went last, before it went."""
         self._size_min = size_min
         self._deadlines_are_guesses = deadlines_are_guesses
         self._size_in_flight = 0
@@ -66,20 +84,24 @@ class SendWindow(Generic[R]):
         """Whether a new request would be sent at once."""
         return self._size_in_flight < self._limit and not self.waiting
 
-    def add(self, request: R, *, size: int, now: float, deadline: float) -> bool:
+    def add(
+        self, request: R, *, size: int, now: float, deadline: float, group: Hashable = None
+    ) -> bool:
         """Return True if *request* may be sent now. Otherwise it waits for :meth:`take_ready`."""
-        # However large a request is, it leaves room for another one.
-        size = min(size, self._size_min // 2)
         if self.is_open:
             self._start(request, size, now)
             return True
-        self.waiting[request] = size, deadline
+        queue = self.waiting.setdefault(request, self._queues[group])
+        # A group cannot save up the share that it did not use.
+        queue.sent_size = max(queue.sent_size, self._last_sent_size)
+        queue.requests[request] = size, deadline
         return False
 
     def remove(self, request: R, *, now: float, is_answered: bool) -> None:
         """Forget *request*, whether it waits, is in flight, or is unknown."""
         if request not in self.in_flight:
-            self.waiting.pop(request, None)
+            if queue := self.waiting.pop(request, None):
+                del queue.requests[request]
             return
         size, sent_at = self.in_flight.pop(request)
         self._size_in_flight -= size
@@ -87,22 +109,27 @@ class SendWindow(Generic[R]):
             self._lower_limit(self._size_in_flight)
             return
         delay_seconds = self._measure_delay(now - sent_at, now)
-        if delay_seconds <= self._target_seconds:
+        if delay_seconds <= self.target_seconds:
             if self.waiting:
                 # Squared, so that the limit slows down well before answers become late.
-                self._limit += size * (1 - delay_seconds / self._target_seconds) ** 2
+                self._limit += size * (1 - delay_seconds / self.target_seconds) ** 2
             return
         # One stall makes all requests in flight late. They must not each cut the limit again.
         if sent_at >= self._late_since:
             self._late_since = now
             self._late_size = self._size_in_flight + size
-        self._lower_limit(self._late_size * min(1 / 2, self._target_seconds / delay_seconds))
+        self._lower_limit(self._late_size * min(1 / 2, self.target_seconds / delay_seconds))
 
     def take_ready(self, now: float) -> list[R]:
         """Return the waiting requests that may be sent now. They count as in flight."""
         ready = []
         while self.waiting and self._size_in_flight < self._limit:
-            request, (size, _) = self.waiting.popitem(last=self._is_oldest_hopeless(now))
+            queues = (queue for queue in self._queues.values() if queue.requests)
+            queue = min(queues, key=attrgetter("sent_size"))
+            request, (size, _) = queue.requests.popitem(last=self._is_oldest_hopeless(queue, now))
+            del self.waiting[request]
+            self._last_sent_size = queue.sent_size
+            queue.sent_size += min(size, CHARGED_SIZE_MAX)
             self._start(request, size, now)
             ready.append(request)
         return ready
@@ -122,12 +149,14 @@ class SendWindow(Generic[R]):
             self._quickest_seconds = min(self._quickest_seconds, answer_seconds)
         return answer_seconds - self._quickest_seconds
 
-    def _is_oldest_hopeless(self, now: float) -> bool:
-        _, deadline = next(iter(self.waiting.values()))
+    def _is_oldest_hopeless(self, queue: _Queue[R], now: float) -> bool:
+        _, deadline = next(iter(queue.requests.values()))
         if self._deadlines_are_guesses and now > deadline:
             return False
         return deadline - now < 2 * self._last_answer_seconds
 
     def _start(self, request: R, size: int, now: float) -> None:
+        # However large a request is, it leaves room for another one.
+        size = min(size, self._size_min // 2)
         self.in_flight[request] = size, now
         self._size_in_flight += size

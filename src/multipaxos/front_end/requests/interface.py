@@ -28,6 +28,8 @@ class ClientKind(Enum):
     """It retries under the same request id, and tries another server if it gets no answer soon."""
     REDIS_CLIENT = auto()
     """It waits until its own timeout, if it has one."""
+    PROXY = auto()
+    """It waits as long as its own Redis clients do, and sends less while answers are late."""
 
 
 class Requests(Protocol):

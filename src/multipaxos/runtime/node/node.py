@@ -342,6 +342,7 @@ class Node:
             self.replica.is_applying or self.messenger.large_messages.busy_seconds() > 0
         )
         self._save_counts[is_slow] += 1
+        self.requests.throttle.record_save(seconds)
         if is_slow:
             self.log.report_slow_save(seconds)
         if getattr(self.driver.storage, "is_writing_checkpoint", False):

@@ -103,7 +103,7 @@ class ServerRequests:
         """The callbacks that wait for each request. A retry of a request adds a second callback."""
         self._batch: list[Request] = []
         """The admitted requests that go to the protocol with the next flush."""
-        self._throttle = WriteThrottle(replica, clock, refuse=self._finish)
+        self.throttle = WriteThrottle(replica, clock, refuse=self._finish)
         self._client_kinds: dict[RequestID, ClientKind] = {}
         """The requests that must pass the throttle once they are admitted."""
         self._reads: dict[RequestID, Command] = {}
@@ -178,7 +178,7 @@ class ServerRequests:
         if for_reads and replica.lease is not None:
             # The master can always accept a read, which is neither queued nor saved to disk.
             return True
-        batch_size = len(self._batch) + len(self._throttle.waiting)
+        batch_size = len(self._batch) + len(self.throttle.waiting)
         may_be_full = len(replica.queue) + batch_size >= replica.queue_max
         if may_be_full and not replica.has_room(batch_size):
             self._poll_timer.set(self._clock, FULL_QUEUE_POLL_SECONDS, self.resume)
@@ -232,7 +232,7 @@ class ServerRequests:
             self._callbacks.pop(request_id, None)
             self._reads.pop(request_id, None)
             self._client_kinds.pop(request_id, None)
-            if request_id in self._throttle.waiting:
+            if request_id in self.throttle.waiting:
                 self._release(request_id, is_answered=False)
             else:
                 self.admission.abandon(request_id)
@@ -289,7 +289,7 @@ class ServerRequests:
         if is_read:
             self._reads[request_id] = command
         client_kind = self._client_kinds.get(request_id)
-        if is_read or client_kind is None or self._throttle.add(request, client_kind):
+        if is_read or client_kind is None or self.throttle.add(request, client_kind):
             self._batch.append(request)
 
     def _release(self, request_id: RequestID, *, is_answered: bool) -> None:
@@ -299,7 +299,7 @@ class ServerRequests:
         self._leave_throttle(request_id, is_answered=is_answered)
 
     def _leave_throttle(self, request_id: RequestID, *, is_answered: bool) -> None:
-        for ready_id, command, since in self._throttle.remove(request_id, is_answered=is_answered):
+        for ready_id, command, since in self.throttle.remove(request_id, is_answered=is_answered):
             self._batch.append((ready_id, refresh_timestamp(self._replica.machine, command), since))
             self._flush_soon()
 

@@ -4,8 +4,12 @@ Keeps the backlog of writes of many clients out of the protocol.
 The protocol resends what it has queued, and cannot drop a write that another server may have. A
 write that waits here is dropped when its client leaves. Each store and each proxy limits its own
 requests too, but a crowd of them can still send too much.
+
+Each kind of client has its own queue. In a shared queue, the most patient kind would starve the
+others: a store gives up its place after a second, and a proxy sends less when answers are late.
 """
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from math import inf
@@ -22,6 +26,16 @@ from multipaxos.thresholds import REDIS_CLIENT_PATIENCE_SECONDS, WRITE_WINDOW_CH
 
 OVERHEAD_CHARACTERS = 100
 """About how much a link needs for a request, apart from its command."""
+SAVES_AWAITED_AT_MASTER = 3
+"""
+How many saves a write may wait for, beyond the quickest write, without being late.
+
+Each save carries one link. The next link can only be full if writes wait for it meanwhile, and a
+write that just misses that link waits for one more.
+"""
+SAVES_AWAITED_AT_FOLLOWER = 4
+"""A follower's write also waits for a save before it is forwarded, and before it is answered."""
+SAVES_MEASURED = 4
 STORE_WAIT_SECONDS = 1.0
 """
 How long a store's write waits before it is refused, which makes the store send it again.
@@ -46,14 +60,28 @@ class WriteThrottle:
         self._refuse = refuse
         settings = replica.settings
         harmful_seconds = min(settings.renewal_head_start_seconds, settings.retransmit_seconds)
+        self._network_delay_seconds = harmful_seconds / 2
+        self._latest_save_seconds = deque([0.0], maxlen=SAVES_MEASURED)
         self._window = SendWindow[RequestID](
-            target_seconds=harmful_seconds / 2,
+            target_seconds=self._network_delay_seconds,
             size_min=WRITE_WINDOW_CHARACTERS_MIN,
             deadlines_are_guesses=True,
         )
         self.waiting: dict[RequestID, Request] = {}
         """The requests that are held back."""
         self._last_answer_at = -inf
+
+    @property
+    def save_seconds(self) -> float:
+        """How long the latest saves took on average."""
+        return sum(self._latest_save_seconds) / len(self._latest_save_seconds)
+
+    def record_save(self, seconds: float) -> None:
+        """Note that a save took *seconds*. Holding writes back would not make a disk quicker."""
+        self._latest_save_seconds.append(seconds)
+        is_master = self._replica.master == self._replica.uid
+        saves = SAVES_AWAITED_AT_MASTER if is_master else SAVES_AWAITED_AT_FOLLOWER
+        self._window.target_seconds = self._network_delay_seconds + saves * self.save_seconds
 
     def add(self, request: Request, client_kind: ClientKind) -> bool:
         """Return True if *request* may go to the protocol now. Otherwise hold it back."""
@@ -65,7 +93,7 @@ class WriteThrottle:
         size = OVERHEAD_CHARACTERS + count_characters(command)
         is_store = client_kind is ClientKind.STORE
         deadline = now + (STORE_WAIT_SECONDS if is_store else REDIS_CLIENT_PATIENCE_SECONDS)
-        if window.add(request_id, size=size, now=now, deadline=deadline):
+        if window.add(request_id, size=size, now=now, deadline=deadline, group=client_kind):
             return True
         self.waiting[request_id] = request
         if is_store:

@@ -430,7 +430,7 @@ class ProxyConnection:
             since=call.since,
             will_flush=will_flush,
             # A slow script would keep its place in the throttle for long.
-            client_kind=None if request.script_request else ClientKind.REDIS_CLIENT,
+            client_kind=None if request.script_request else ClientKind.PROXY,
         )
 
     def _finish(self, request: _ForwardedRequest, outcome: Outcome) -> None:
@@ -560,6 +560,7 @@ class ProxyConnection:
             is_open=login.auth_method == NO_AUTH_REQUIRED,
             version=server.replica.machine.version,
             held=tuple(request.call.number for request in blocked),
+            save_ms=round(1000 * server.requests.throttle.save_seconds),
         )
 
     def _introspection_reply(self, message: proxy_protocol.Question) -> resp.Reply:
