@@ -5,11 +5,14 @@ Servers listen on NEAR, and address each other as FAR. A packet to FAR leaves th
 for a relay, which holds it for half a round trip, swaps its two addresses, and hands it back. So it
 arrives at NEAR as if FAR had sent it, and TCP and UDP see a real delay. Clients use loopback.
 
-As a program, this file is the relay: ``network.py ONE_WAY_SECONDS``.
+The relay can also serve a router. It then leaves the addresses alone, and may lose packets.
+
+As a program, this file is the relay: ``network.py ONE_WAY_SECONDS LOSS reflect|forward``.
 """
 
 import fcntl
 import os
+import random
 import select
 import shutil
 import struct
@@ -17,9 +20,10 @@ import subprocess
 import sys
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Literal
 
 import click
 
@@ -56,10 +60,20 @@ def enter_network_namespace() -> None:
 
 
 @contextmanager
-def added_latency(round_trip_seconds: float) -> Iterator[None]:
-    """Add *round_trip_seconds* between NEAR and FAR. Call enter_network_namespace first."""
+def running_relay(
+    mode: Literal["reflect", "forward"],
+    *,
+    one_way_seconds: float,
+    loss: float = 0.0,
+    wrapper: Sequence[str] = (),
+) -> Iterator[None]:
+    """
+    Create DEVICE, which hands back each packet after a delay, but drops the fraction *loss*.
+
+    The relay runs under the command *wrapper*, which may enter another network namespace.
+    """
     with subprocess.Popen(  # noqa: S603 - this file
-        [sys.executable, __file__, str(round_trip_seconds / 2)],
+        [*wrapper, sys.executable, __file__, str(one_way_seconds), str(loss), mode],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         process_group=0,
@@ -67,6 +81,13 @@ def added_latency(round_trip_seconds: float) -> Iterator[None]:
         assert relay.stdout is not None
         if not relay.stdout.readline():
             raise NetworkError("The relay did not start.")
+        yield
+
+
+@contextmanager
+def added_latency(round_trip_seconds: float) -> Iterator[None]:
+    """Add *round_trip_seconds* between NEAR and FAR. Call enter_network_namespace first."""
+    with running_relay("reflect", one_way_seconds=round_trip_seconds / 2):
         run_network_command(f"ip address add {NEAR} peer {FAR} dev {DEVICE}")
         run_network_command(f"ip link set {DEVICE} mtu {PACKET_BYTES_MAX} txqueuelen 10000 up")
         yield
@@ -86,8 +107,8 @@ def run_network_command(command: str) -> None:
         raise NetworkError(f"'{command}' failed: {completed.stderr.strip()}")
 
 
-def _relay(one_way_seconds: float) -> None:
-    """Delay and reflect packets until standard input ends."""
+def _relay(*, one_way_seconds: float, loss: float, reflects: bool) -> None:
+    """Delay packets until standard input ends."""
     device = os.open(TUN, os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), IFF_TUN | IFF_NO_PI))
     with suppress(PermissionError):
@@ -102,13 +123,19 @@ def _relay(one_way_seconds: float) -> None:
         with suppress(BlockingIOError):
             while True:
                 packet = os.read(device, PACKET_BYTES_MAX)
-                if packet[0] >> 4 == IPV4:
+                if packet[0] >> 4 != IPV4 or random.random() < loss:
+                    continue
+                if reflects:
                     # The checksums are sums, so the swap leaves them valid.
-                    reflected = packet[:12] + packet[16:20] + packet[12:16] + packet[20:]
-                    delayed.append((now + one_way_seconds, reflected))
+                    packet = packet[:12] + packet[16:20] + packet[12:16] + packet[20:]
+                delayed.append((now + one_way_seconds, packet))
         while delayed and delayed[0][0] <= now:
             os.write(device, delayed.popleft()[1])
 
 
 if __name__ == "__main__":
-    _relay(float(sys.argv[1]))
+    _relay(
+        one_way_seconds=float(sys.argv[1]),
+        loss=float(sys.argv[2]),
+        reflects=sys.argv[3] == "reflect",
+    )
