@@ -14,11 +14,15 @@ ENTER = (
     'hostname "$2" && shift 2 && exec "$@"'
 )
 """Runs a program with the test's own /etc/hosts, and with the host name in $2."""
+SWITCH = "switch"
+"""The name of the bridge, and of its namespace."""
+IPV4_NETWORK = "10.77"
+"""The first half of each host's IPv4 address."""
 
 
 def why_namespaces_unavailable() -> str | None:
     """Return why this process cannot make hosts; None if it can."""
-    if not all(map(shutil.which, ("ip", "bridge", "unshare"))):
+    if not all(map(shutil.which, ("ip", "bridge", "nsenter", "unshare"))):
         return "hosts in namespaces need: apt-get install iproute2 util-linux"
     arguments = ["unshare", "--net", "--mount", "true"]
     probe = subprocess.run(arguments, check=False, capture_output=True)  # noqa: S603
@@ -35,25 +39,30 @@ class Hosts:
         self.names: list[str] = []
         (directory / "nsswitch.conf").write_text("hosts: files\npasswd: files\ngroup: files\n")
         self._write_hosts_file()
-        _run("ip", "netns", "add", self._namespace("switch"))
-        self._ip("switch", "link", "add", "switch", "up", "type", "bridge")
+        _run("ip", "netns", "add", self._namespace(SWITCH))
+        self.ip(SWITCH, "link", "add", SWITCH, "up", "type", "bridge")
 
     def add(self, name: str) -> None:
         """Add the host *name*, without an address."""
         namespace = self._namespace(name)
         _run("ip", "netns", "add", namespace)
         self.names.append(name)
-        self._ip("switch", "link", "add", name, "type", "veth", "peer", "eth0", "netns", namespace)
-        self._ip("switch", "link", "set", name, "up", "master", "switch")
+        self.ip(SWITCH, "link", "add", name, "type", "veth", "peer", "eth0", "netns", namespace)
+        self.ip(SWITCH, "link", "set", name, "up", "master", SWITCH)
         for link in ("lo", "eth0"):
-            self._ip(name, "link", "set", link, "up")
+            self.ip(name, "link", "set", link, "up")
 
-    def assign_new_address(self, name: str) -> None:
-        """Give the host *name* an address that no host has had before."""
+    def assign_new_address(self, name: str, *, is_ipv6: bool = False) -> None:
+        """Replace the addresses of the host *name* with one that no host has had before."""
         high, low = divmod(next(self._numbers), 250)
-        self._addresses[name] = address = f"10.77.{high}.{low + 1}"
-        self._ip(name, "address", "flush", "eth0")
-        self._ip(name, "address", "add", f"{address}/16", "dev", "eth0")
+        self.ip(name, "address", "flush", "eth0", "scope", "global")
+        if is_ipv6:
+            address = f"fd77::{high}:{low + 1}"
+            self.ip(name, "address", "add", f"{address}/64", "dev", "eth0", "nodad")
+        else:
+            address = f"{IPV4_NETWORK}.{high}.{low + 1}"
+            self.ip(name, "address", "add", f"{address}/16", "dev", "eth0")
+        self._addresses[name] = address
         self._write_hosts_file()
 
     def unregister_name(self, name: str) -> None:
@@ -65,21 +74,30 @@ class Hosts:
         """Silently drop all traffic among the hosts *names*, and none to or from the others."""
         for name in self.names:
             state = "on" if name in names else "off"
-            switch = self._namespace("switch")
+            switch = self._namespace(SWITCH)
             _run("bridge", "-netns", switch, "link", "set", "dev", name, "isolated", state)
 
     def set_connected(self, name: str, *, is_connected: bool) -> None:
         """Connect the host *name* to all others, or silently cut it off."""
-        attachment = ("master", "switch") if is_connected else ("nomaster",)
-        self._ip("switch", "link", "set", name, *attachment)
+        attachment = ("master", SWITCH) if is_connected else ("nomaster",)
+        self.ip(SWITCH, "link", "set", name, *attachment)
 
     def command(self, name: str, arguments: Sequence[str], *, as_init: bool = False) -> list[str]:
         """Return a command that runs *arguments* on the host *name*, as PID 1 if *as_init*."""
-        unshare = ["unshare", "--uts"]
+        unshare = ["unshare", "--mount", "--uts"]
         if as_init:
             unshare += ["--pid", "--fork", "--mount-proc"]
         enter = ["sh", "-c", ENTER, "sh", str(self._directory), name]
-        return ["ip", "netns", "exec", self._namespace(name), *unshare, *enter, *arguments]
+        return [*self.enter_network(name), *unshare, *enter, *arguments]
+
+    def enter_network(self, name: str) -> list[str]:
+        """Return the start of a command that runs a program in the network of the host *name*."""
+        # "ip netns exec" would hide the cgroups, because it mounts /sys again.
+        return ["nsenter", f"--net=/var/run/netns/{self._namespace(name)}"]
+
+    def ip(self, name: str, *arguments: str) -> str:
+        """Run the program ip on the host *name* or on SWITCH, and return its output."""
+        return _run("ip", "-netns", self._namespace(name), *arguments)
 
     def processes(self, name: str) -> dict[int, str]:
         """Return the command line of each process on the host *name*, by its id."""
@@ -104,7 +122,7 @@ class Hosts:
 
     def close(self) -> None:
         """End all processes, and remove the namespaces."""
-        for name in (*self.names, "switch"):
+        for name in (*self.names, SWITCH):
             self.kill(name)
             _run("ip", "netns", "delete", self._namespace(name))
 
@@ -112,9 +130,6 @@ class Hosts:
         lines = [f"{address} {name}\n" for name, address in self._addresses.items()]
         # The hosts have mounted this very file, so it is rewritten and not replaced.
         (self._directory / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
-
-    def _ip(self, name: str, *arguments: str) -> None:
-        _run("ip", "-netns", self._namespace(name), *arguments)
 
     def _namespace(self, name: str) -> str:
         return f"join-{os.getpid()}-{name}"
