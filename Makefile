@@ -40,7 +40,7 @@ SYNC := $(if $(filter output-sync,$(.FEATURES)),--output-sync=target)
 together = mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED) && \
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) $(MAKE) --no-print-directory --jobs=$(1) $(SYNC) $(2) && \
 	$(BIN)/python tools/tell-skipped.py $(SKIPPED)
-.PHONY: help demo bench quick quick-tests test test-slow slow live-smoke check bytecode format format-check lint types layers tests coverage units others simulated teaching attacks live failover celery applications containers wheels portable windows browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test test-slow slow live-smoke check bytecode format format-check lint types layers tests coverage units others simulated teaching attacks live failover celery applications containers surroundings wheels portable windows browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
 
 # Prints each target whose comment begins with $(1).
 list_targets = awk -F ':.* $(1) ' '/^[a-z-]+:.* $(1) / { printf "  make %-14s %s\n", $$1, $$2 }' Makefile
@@ -69,6 +69,9 @@ applications: test-venv  ## run Django, RQ, BullMQ and others while the master i
 
 containers: runtime-venv  ## run the manual's files under Docker and Kubernetes, as root; ARGS="--help" shows more
 	@$(BIN)/python -m tools.containers $(ARGS)
+
+surroundings: test-venv build/uv  ## compare with the last release under gVisor, on slow disks and so on, as root; ARGS="--help" shows more
+	@$(BIN)/python -m tools.surroundings $(ARGS)
 
 wheels: runtime-venv  ## build multipaxos, multipaxos-client and composable-paxos into dist
 	@for project in . packaging/multipaxos-client packaging/composable-paxos; do \
