@@ -131,7 +131,7 @@ class Host:
         for path in Path("/proc").glob("[0-9]*/cmdline"):
             with suppress(OSError):
                 command_line = os.fsdecode(path.read_bytes())
-                # A proxy runs as: python -m multipaxos.joining.background DIRECTORY proxy
+                # A proxy's command ends with: multipaxos.joining.background DIRECTORY proxy
                 is_in_folder = f"background\0{self.folder}/" in command_line
                 if is_in_folder and command_line.endswith("\0proxy\0"):
                     pids.append(int(path.parent.name))

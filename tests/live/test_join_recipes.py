@@ -21,10 +21,12 @@ time.time_ns = lambda: right() + 10**15
 clock.wall_milliseconds = lambda: time.time_ns() // 10**6
 """
 SKEWED_PYTHON = """
-import runpy, sys, sitecustomize
+import json, os, sys
+sys.path += json.loads(os.environ["MULTIPAXOS_PYTHON_PATH"])
+import sitecustomize
 open("server-is-skewed", "w").close()
-del sys.argv[: sys.argv.index("-m") + 1]
-runpy.run_module(sys.argv[0], run_name="__main__")
+del sys.argv[: sys.argv.index("-c") + 1]
+exec(sys.argv[0])
 """
 USER_TEST_SOURCE = """
 import os, subprocess, sys

@@ -1,8 +1,9 @@
-"""The server and the proxy of ``join`` skip the start-up hooks that load an application."""
+"""The server and the proxy of ``join`` find their libraries, but never load the application."""
 
 import subprocess
 import sysconfig
 import venv
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -35,16 +36,15 @@ store = join(timeout_seconds=100)
 store.get("key")
 assert redis.Redis.from_url(redis_url(store), socket_timeout=None).incr("key") == 1
 """
-EDITABLE_FINDER = """
+IMPORT_HOOK = """
 import sys
 from importlib.machinery import PathFinder
 
 class Finder:
     def find_spec(name, path=None, target=None):
-        return PathFinder.find_spec(name, {folders!r}) if name == "twisted" else None
+        return None if path else PathFinder.find_spec(name, {folders!r})
 
-def install():
-    sys.meta_path.append(Finder)
+sys.meta_path.append(Finder)
 """
 LIBRARIES = Path(sysconfig.get_path("purelib"))
 
@@ -61,10 +61,10 @@ def site_packages(machine):
     return folder
 
 
-def use_server_and_proxy(machine, **variables):
+def use_server_and_proxy(machine, arguments=("-c", PROGRAM), **variables):
     variables |= {"MULTIPAXOS_PEERS": single_peer_list(machine), "PYTHONPATH": str(machine.folder)}
     subprocess.run(
-        [machine.folder / "venv/bin/python", "-c", PROGRAM],
+        [machine.folder / "venv/bin/python", *arguments],
         cwd=machine.folder,
         env=environment(machine.folder) | variables,
         timeout=WAIT_SECONDS_MAX,
@@ -104,11 +104,39 @@ def test_the_dependencies_may_lie_beside_the_application(machine, site_packages)
     use_server_and_proxy(machine)
 
 
-def test_a_dependency_may_be_installed_through_an_import_hook(machine, site_packages):
+def test_the_dependencies_may_be_installed_through_any_import_hook(machine, site_packages):
     """That is how ``pip install --editable`` installs many projects."""
-    (site_packages / "twisted").unlink()
-    finder = "__editable___twisted_finder"
-    (site_packages / f"{finder}.py").write_text(EDITABLE_FINDER.format(folders=[str(LIBRARIES)]))
-    (site_packages / "twisted.pth").write_text(f"import {finder}; {finder}.install()")
+    folders = [machine.folder / f"checkout-{library.name}" for library in site_packages.iterdir()]
+    for folder in folders:
+        library = site_packages / folder.name.removeprefix("checkout-")
+        if library.suffix not in (".pth", ".dist-info"):
+            folder.mkdir()
+            library.rename(folder / library.name)
+    (site_packages / "hook.py").write_text(IMPORT_HOOK.format(folders=[*map(str, folders)]))
+    (site_packages / "hook.pth").write_text("import hook")
 
     use_server_and_proxy(machine)
+
+
+def test_a_folder_may_have_any_name(machine, site_packages):
+    name = "12:30 'a\" \\n é \udcff"
+    libraries = site_packages.rename(machine.folder / name)
+    site_packages.mkdir()
+    program = f"import site; site.addsitedir({str(libraries)!a})\n{PROGRAM}"
+
+    use_server_and_proxy(machine, ("-c", program), LC_ALL="C")
+
+
+def test_a_dependency_may_lie_in_the_programs_zip_file(machine, site_packages):
+    library = site_packages / "typing_extensions.py"
+    with zipfile.ZipFile(machine.folder / "app.pyz", "w") as archive:
+        archive.writestr("__main__.py", PROGRAM)
+        archive.write(library, library.name)
+    library.unlink()
+
+    use_server_and_proxy(machine, ["app.pyz"])
+
+
+@pytest.mark.usefixtures("site_packages")
+def test_variables_that_the_program_ignores_do_not_reach_its_server(machine):
+    use_server_and_proxy(machine, ("-I", "-c", PROGRAM), PYTHONHOME="/nonexistent")

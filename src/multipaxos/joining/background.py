@@ -3,7 +3,7 @@ The background process that runs a server or our Redis proxy beside an applicati
 
 The application starts it through our library function ``join``.
 
-Usage: ``python -S -m multipaxos.joining.background DIRECTORY [proxy]``.
+Its arguments are ``DIRECTORY [proxy]``.
 
 Each application process that needs it holds a shared lock on one byte of a lock file. The byte's
 offset depends on the fingerprint (hash) of the settings. Without such a lock, this process exits.
@@ -15,11 +15,9 @@ gunicorn stops if it reaps such a child.
 
 import json
 import os
-import re
 import socket
 import sys
 import time
-from contextlib import suppress
 from pathlib import Path
 from threading import Thread
 from typing import Any
@@ -47,32 +45,16 @@ PORT_WAIT_SECONDS = 2.0
 LOCK_ATTEMPTS = 10
 """Retries are needed because an application process briefly holds the lock to write the files."""
 LOCK_PAUSE_SECONDS = 0.05
-EDITABLE_HOOK = re.compile(rb"^import _\w*editable.*", re.MULTILINE)
-"""A line of a .pth file by which an installer, such as setuptools, redirects a package's import."""
-HOOK_FILE_BYTES_MAX = 2**16
-"""An application's folder may hold huge .pth files, because PyTorch uses that suffix too."""
 
 
 def main() -> int:
     """Run the server or the proxy, unless it is running already; return the exit code."""
     native.detach_from_parent()
-    _enable_editable_installs()
     directory = Path(sys.argv[1])
     launch_config = json.loads(os.environ.pop(LAUNCH_CONFIG_VARIABLE))
     if "proxy" in sys.argv[2:]:
         return _run_proxy(directory, launch_config)
     return _run_server(directory, launch_config)
-
-
-def _enable_editable_installs() -> None:
-    """Of the start-up hooks that ``-S`` has skipped, run those that a dependency may need."""
-    for folder in tuple(sys.path):
-        with suppress(OSError):
-            for path in sorted(Path(folder).glob("*.pth")):
-                # Python skips a broken hook too.
-                with suppress(Exception), path.open("rb") as file:
-                    for line in EDITABLE_HOOK.findall(file.read(HOOK_FILE_BYTES_MAX)):
-                        exec(line, {})  # noqa: S102 - as the module site does
 
 
 def _run_server(directory: Path, launch_config: dict[str, Any]) -> int:

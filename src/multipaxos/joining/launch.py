@@ -2,6 +2,7 @@
 
 import json
 import os
+import sys
 from dataclasses import asdict, astuple
 
 from multipaxos.joining import background
@@ -12,12 +13,27 @@ from multipaxos.joining.python_environment import interpreter, python_path
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.native import native
 
-EXCLUDED_VARIABLE_PREFIXES = ("MULTIPAXOS_", "NOTIFY_SOCKET", "WATCHDOG_", "PYTHONWARNINGS")
+EXCLUDED_VARIABLE_PREFIXES = (
+    "MULTIPAXOS_",
+    "NOTIFY_SOCKET",
+    "WATCHDOG_",
+    "PYTHONPATH",
+    "PYTHONWARNINGS",
+)
 """
 These environment variables are meant for the application, so the child does not inherit them.
 
 A filter in PYTHONWARNINGS can name a class of the application, which Python would then import.
 """
+PATH_VARIABLE = "MULTIPAXOS_PYTHON_PATH"
+"""Holds the child's ``sys.path`` as JSON. PYTHONPATH cannot hold a name that contains a colon."""
+RUN_MODULE = (
+    "import json, os, runpy, sys; "
+    f"sys.path[:0] = json.loads(os.environ.pop('{PATH_VARIABLE}')); "
+    "del sys.argv[0]; "
+    "runpy.run_module(sys.argv[0], run_name='__main__')"
+)
+"""A program that sets ``sys.path``, and then acts like ``python -m``."""
 
 
 def launch_server(settings: JoinSettings, local_entry: Entry) -> int:
@@ -46,15 +62,21 @@ def _launch(
         "tuning": settings.tuning,  # Server settings, such as timeouts.
         "metrics": settings.metrics and asdict(settings.metrics),
     }
-    inherited = os.environ.copy().items()
-    environment = {
-        name: value for name, value in inherited if not name.startswith(EXCLUDED_VARIABLE_PREFIXES)
-    }
+    environment = _inherited_environment()
     environment[background.LAUNCH_CONFIG_VARIABLE] = json.dumps(launch_config)
-    environment["PYTHONPATH"] = python_path()
+    # Without escapes, a folder's name keeps its bytes even if the child has another encoding.
+    environment[PATH_VARIABLE] = json.dumps(python_path(), ensure_ascii=False)
     environment["PYTHONIOENCODING"] = "utf-8"
     # -S skips sitecustomize and .pth files. A monitoring agent uses them to load the application,
     # which would call join, and start another server.
-    python = [interpreter(), "-S", "-P"]
-    command = [*python, "-m", background.__name__, str(settings.directory), *role]
+    python = [interpreter(), "-S", "-P", "-c", RUN_MODULE]
+    command = [*python, background.__name__, str(settings.directory), *role]
     return native.spawn(command, environment, settings.directory / LOG_FILE)
+
+
+def _inherited_environment() -> dict[str, str]:
+    excluded: tuple[str, ...] = EXCLUDED_VARIABLE_PREFIXES
+    if sys.flags.ignore_environment:  # The program runs with -E or -I.
+        excluded += ("PYTHON",)
+    variables = os.environ.copy().items()
+    return {name: value for name, value in variables if not name.startswith(excluded)}

@@ -2,13 +2,24 @@
 
 import os
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 from multipaxos.configuration.address import ConfigError
 
 UWSGI_FALSE = (b"false", b"off", b"no", b"0")
+LIBRARIES = (
+    *("composable_paxos", "click", "hiredis", "immutables", "lupa", "msgspec", "platformdirs"),
+    *("prometheus_client", "pybase64", "tomlkit", "typing_extensions"),
+    *("cryptography", "cffi", "_cffi_backend", "OpenSSL", "service_identity", "pyasn1"),
+    *("pyasn1_modules", "rich", "markdown_it", "mdurl", "pygments"),
+    *("twisted", "attr", "attrs", "automat", "constantly", "hyperlink", "idna", "incremental"),
+    *("packaging", "zope.interface"),
+)
+"""What the server and the proxy may import from outside the standard library."""
 
 
 def interpreter() -> str:
@@ -19,18 +30,37 @@ def interpreter() -> str:
     return str(Path(sys.prefix, "bin", "python3"))
 
 
-def python_path() -> str:
+def python_path() -> list[str]:
     """
-    Return the program's ``sys.path``, as the server's PYTHONPATH.
+    Return the program's ``sys.path``, for a server that runs without the program's import hooks.
 
-    The folder of its script and its working directory are left out, because a library's optional
-    import could run a module from there. Its other folders come last, so that a module such as its
-    ``resource.py`` does not hide a module that only the server needs.
+    The folders in which the program finds our libraries are added. The folder of its script and its
+    working directory are otherwise left out, because a library's optional import could run a module
+    from there. Folders without installed packages come last, so that a module such as the
+    program's ``resource.py`` does not hide a module that only the server needs.
     """
-    folders = [Path(entry).absolute() for entry in sys.path if entry] + [_package_parent()]
-    own_folders = _own_folders()
-    folders = [folder for folder in folders if folder not in own_folders or _has_libraries(folder)]
-    return os.pathsep.join(map(str, sorted(folders, key=_has_libraries, reverse=True)))
+    needed = [_package_parent(), *filter(None, map(_folder_of, LIBRARIES))]
+    excluded = _own_folders().difference(needed)
+    folders = dict.fromkeys([*_searched_folders(), *needed])
+    kept = [folder for folder in folders if folder not in excluded or _has_libraries(folder)]
+    return [*map(str, sorted(kept, key=_has_libraries, reverse=True))]
+
+
+def _searched_folders() -> Iterator[Path]:
+    for entry in filter(None, sys.path):
+        # An entry may be no string, or relative to a working directory that was deleted.
+        with suppress(TypeError, OSError):
+            yield Path(entry).absolute()
+
+
+def _folder_of(library: str) -> Path | None:
+    """Return the folder or zip file from which the program would import *library*, if any."""
+    with suppress(Exception):  # An import hook may raise anything.
+        spec = find_spec(library)
+        if spec is not None and spec.origin is not None:
+            is_package = spec.submodule_search_locations is not None
+            return Path(spec.origin).absolute().parents[library.count(".") + is_package]
+    return None
 
 
 def _own_folders() -> set[Path]:
@@ -49,10 +79,7 @@ def _has_libraries(folder: Path) -> bool:
     if folder == _package_parent() or folder.is_relative_to(Path(os.__file__).parent):
         return True
     with suppress(OSError):
-        # Libraries that were copied into a project may lack their metadata.
-        return any(
-            path.suffix == ".dist-info" or path.name == "twisted" for path in folder.iterdir()
-        )
+        return any(path.suffix == ".dist-info" for path in folder.iterdir())
     return False
 
 
