@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from multipaxos.client.discovery import dns_cache
+from multipaxos.client.transport import asyncio_backend
 from multipaxos.client.transport.asyncio_backend import connect_streams
 from multipaxos.client.transport.blocking_backend import connect_with_timeout
 
@@ -50,7 +51,7 @@ def fake_dns(monkeypatch) -> Iterator[FakeDns]:
     monkeypatch.setattr(dns_cache, "_hosts", {})
     monkeypatch.setattr(socket, "getaddrinfo", dns.getaddrinfo)
     monkeypatch.setattr(socket, "create_connection", refuse)
-    monkeypatch.setattr(asyncio, "open_connection", refuse)
+    monkeypatch.setattr(asyncio_backend, "_connect", refuse)
     yield dns
     dns.finish_lookups()
 

@@ -293,8 +293,16 @@ def test_a_pipeline_that_costs_too_much_is_sent_again_in_halves() -> None:
         ("0::/a/b\n", {"a/b/memory.max": "max\n", "a/memory.max": "5000\n"}),
         ("0::/\n", {"memory.max": "5000\n"}),
         ("5:cpu,cpuacct:/a\n4:memory:/a\n", {"memory/a/memory.limit_in_bytes": "5000\n"}),
+        (
+            "9:memory:/ecs/task/container\n",
+            {
+                "memory/memory.limit_in_bytes": "9223372036854771712\n",
+                "memory/memory.stat": "cache 0\nhierarchical_memory_limit 5000\ntotal_rss 0\n",
+            },
+        ),
+        ("?\n4:memory:/\n", {"memory/memory.stat": "?", "memory/memory.limit_in_bytes": "5000"}),
     ],
-    ids=["systemd", "container", "version 1"],
+    ids=["systemd", "container", "version 1", "inherited in version 1", "unexpected contents"],
 )
 def test_the_memory_limit_is_read_from_the_cgroup(
     cgroups: str, files: dict[str, str], tmp_path: Path

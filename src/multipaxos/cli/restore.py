@@ -42,6 +42,7 @@ from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.backup_file import USERS_DIGEST, USERS_NUMBER, BackupHeader
 from multipaxos.runtime.storage.base import STATE_FILE_SUFFIXES
 from multipaxos.runtime.storage.file_system import REAL_FILES
+from multipaxos.system.calls import needed_call
 
 STATUS_TIMEOUT_SECONDS = 2.0
 COPY_MESSAGE = "The new cluster is a copy: it leaves the original and its clients alone."
@@ -125,7 +126,8 @@ def restore(
             _refuse_older_users(config, reader.header)
         if os.geteuid() == 0:
             owner = directory.stat()
-            os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
+            with needed_call("chown"):
+                os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
     if previous_backup != target:
         previous_backup.unlink(missing_ok=True)
     if not quiet:

@@ -32,6 +32,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from multipaxos.system.calls import optional_call
 from multipaxos.system.files import atomic_file
 from multipaxos.system.native import native
 from multipaxos.system.platforms import IS_WINDOWS
@@ -144,8 +145,11 @@ class ServerStatus(NamedTuple):
 
 def network_namespace_id() -> int:
     """Return the id of this process's network namespace, or 0. Each container has its own."""
-    with suppress(OSError):
-        return 0 if IS_WINDOWS else Path("/proc/self/ns/net").stat().st_ino
+    namespace = Path("/proc/self/ns/net")
+    with optional_call:
+        namespace_id = namespace.stat().st_ino
+        if namespace.stat().st_ino == namespace_id:  # gVisor makes up a new number for each call.
+            return namespace_id
     return 0
 
 

@@ -14,11 +14,11 @@ import socket
 import struct
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
 from multipaxos.configuration.address import Address
 from multipaxos.loop.reactor import Scheduler, Timeout
+from multipaxos.system.calls import optional_call
 
 IDLE_SECONDS = 20
 """How long a connection must be silent before the kernel probes it."""
@@ -95,12 +95,13 @@ class Keepalive:
 
     def add(self, handle: socket.socket) -> None:
         """Watch the connected socket *handle*."""
-        with suppress(OSError):  # The client may be gone already.
+        with optional_call:  # The client may be gone already.
             handle.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for option, value in _OPTIONS:
+        for option, value in _OPTIONS:
+            with optional_call:
                 handle.setsockopt(socket.IPPROTO_TCP, option, value)
         if sys.platform == "linux":
-            with suppress(OSError):
+            with optional_call:
                 handle.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, 1000 * PROBE_SECONDS)
             if not self._sockets:
                 self._poll_timer.set(self._clock, POLL_SECONDS, self._close_dead_connections)
@@ -114,13 +115,14 @@ class Keepalive:
         }
         closed_peers = []
         for descriptor, handle in tuple(self._sockets.items()):
-            with suppress(OSError):
+            with optional_call:
                 if _has_vanished(handle):
                     del self._sockets[descriptor]
                     closed_peers.append(handle.getpeername())
+                    with optional_call:
+                        handle.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
                     # Shutting the socket down is enough. The code that serves this connection will
                     # notice at its next read or write.
-                    handle.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
                     handle.shutdown(socket.SHUT_RDWR)
         if closed_peers:
             count = len(closed_peers)

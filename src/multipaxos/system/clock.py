@@ -1,5 +1,5 @@
 """
-The operating system's clocks: the time since boot, and the wall clock.
+The operating system's clocks: the time since boot, the wall clock, and processor time.
 
 The time since boot cannot be set, and keeps running while the machine is suspended, or while a
 user's test has frozen the clocks of ``time``. So every timeout uses it.
@@ -11,6 +11,8 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+
+from multipaxos.system.calls import needed_call, optional_call
 
 
 def choose_clock(platform: str) -> int:
@@ -31,9 +33,26 @@ boot_seconds: Callable[[], float]
 """Return the seconds since boot, or since some other fixed moment."""
 if hasattr(time, "clock_gettime"):
     boot_seconds = partial(time.clock_gettime, choose_clock(sys.platform))
+    # Leases rely on this clock, so no other may replace it.
+    with needed_call("clock_gettime for the time since boot"):
+        boot_seconds()
 else:
     # On Windows, this clock counts suspended time, and time.monotonic may tick only every 16 ms.
     boot_seconds = partial(time.perf_counter)
+
+
+def thread_time() -> float:
+    """Return this thread's processor time in seconds, or the elapsed time if that is unknown."""
+    with optional_call:
+        return time.thread_time()
+    return boot_seconds()
+
+
+def process_time() -> float:
+    """Return this process's processor time in seconds, or the elapsed time if that is unknown."""
+    with optional_call:
+        return time.process_time()
+    return boot_seconds()
 
 
 def wall_milliseconds() -> int:
@@ -53,8 +72,7 @@ def clock_name() -> str:
     On Linux the name is the boot id plus the time namespace, which offsets the clock. Elsewhere we
     cannot tell whether two processes share a clock, so each gets a random name.
     """
-    try:
+    with optional_call:
         boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
         return f"{boot_id} {Path('/proc/self/ns/time').readlink()}"
-    except OSError:
-        return f"process {secrets.token_hex(16)}"
+    return f"process {secrets.token_hex(16)}"

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from multipaxos.machines.chunking import chunks_with_quotes
+from multipaxos.system.calls import optional_call
 from multipaxos.system.platforms import IS_WINDOWS
 
 with suppress(ImportError):  # Windows lacks it, so memory is not measured there.
@@ -82,15 +83,15 @@ def count_strings(text: bytes) -> int:
 
 def limit_malloc_arenas() -> None:
     """Under ``ulimit -v``, let all threads share one heap: glibc reserves 64 MiB for each."""
-    if sys.platform == "linux" and resource.getrlimit(resource.RLIMIT_AS)[0] > 0:
-        with suppress(ImportError, AttributeError):  # Not every C library has the setting.
+    if sys.platform == "linux" and _soft_limit(resource.RLIMIT_AS) > 0:
+        with optional_call:
             import_module("ctypes").CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def trim_heap() -> None:
     """Give the heap's free pages back to the system. glibc keeps all but those at its end."""
     if sys.platform == "linux":
-        with suppress(ImportError, AttributeError):  # Other C libraries lack the function.
+        with optional_call:
             import_module("ctypes").CDLL(None).malloc_trim(0)
 
 
@@ -98,9 +99,16 @@ def memory_limit_bytes(root: Path = Path("/")) -> int:
     """Return the lowest of the machine's memory, this process's limits, and its control group's."""
     if not hasattr(os, "sysconf"):
         return ASSUMED_BYTES
-    physical_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    rlimits = (resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
-    return min(limit for limit in (physical_bytes, *rlimits, *_cgroup_limits(root)) if limit > 0)
+    rlimits = map(_soft_limit, (resource.RLIMIT_AS, resource.RLIMIT_DATA))
+    limits = (physical_bytes() or ASSUMED_BYTES, *rlimits, *_cgroup_limits(root))
+    return min(limit for limit in limits if limit > 0)
+
+
+def physical_bytes() -> int:
+    """Return the machine's memory; 0 if it is unknown."""
+    with optional_call:
+        return max(0, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
+    return 0
 
 
 class StateLimit(NamedTuple):
@@ -169,49 +177,68 @@ def resident_bytes() -> int:
     """Return this process's resident memory, or its peak if the current figure is unavailable."""
     if IS_WINDOWS:
         return 0
-    try:
-        pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1])
-    except OSError:
-        return peak_bytes()
-    return pages * resource.getpagesize()
+    with optional_call:
+        pages = int(Path("/proc/self/statm").read_bytes().split()[1])
+        return pages * resource.getpagesize()
+    return peak_bytes()
 
 
 def peak_bytes() -> int:
     """Return the peak of this process's resident memory. It is unavailable on Windows."""
     unit_bytes = 1 if sys.platform == "darwin" else 1024
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit_bytes
+    with optional_call:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit_bytes
+    return 0
 
 
 def _usage_against_limit(limit_bytes: int) -> int:
     """Return this process's use of whatever *limit_bytes* limits; 0 unless it runs on Linux."""
     if IS_WINDOWS:
         return 0
-    try:
+    with optional_call:
         mapped, resident, *_, data, _ = map(int, Path("/proc/self/statm").read_bytes().split())
-    except OSError:
-        return 0
-    by_limit = {
-        resource.getrlimit(resource.RLIMIT_DATA)[0]: data,
-        resource.getrlimit(resource.RLIMIT_AS)[0]: mapped,
-    }
-    return by_limit.get(limit_bytes, resident) * resource.getpagesize()
+        by_limit = {
+            _soft_limit(resource.RLIMIT_DATA): data,
+            _soft_limit(resource.RLIMIT_AS): mapped,
+        }
+        return by_limit.get(limit_bytes, resident) * resource.getpagesize()
+    return 0
+
+
+def _soft_limit(kind: int) -> int:
+    """Return this process's limit of that *kind*, or RLIM_INFINITY if it is unknown."""
+    with optional_call:
+        return resource.getrlimit(kind)[0]
+    return resource.RLIM_INFINITY
 
 
 @cache  # A simulation starts thousands of servers.
 def _cgroup_limits(root: Path) -> list[int]:
     """Return the limits of this process's control group and its parents, as Linux reports them."""
-    lines = []
     limits = []
-    with suppress(OSError, ValueError):
-        lines = (root / "proc/self/cgroup").read_text(encoding="utf-8").splitlines()
-    for line in lines:
-        _, controllers, name = line.split(":", 2)
-        # Version 2 of control groups has one tree, and version 1 has one for each controller.
-        tree = "memory" if controllers else ""
-        file = "memory.limit_in_bytes" if controllers else "memory.max"
-        if tree in controllers.split(","):
-            group = Path(name.lstrip("/"))
-            for cgroup in (group, *group.parents):
-                with suppress(OSError, ValueError):  # There is no such file, or it says "max".
-                    limits.append(int((root / "sys/fs/cgroup" / tree / cgroup / file).read_bytes()))
+    for folder in _cgroup_folders(root):
+        for file in ("memory.max", "memory.limit_in_bytes"):  # Versions 2 and 1.
+            with optional_call:  # There is no such file, or it says "max".
+                limits.append(int((folder / file).read_bytes()))
+        # A container cannot see its parents, but version 1 reports the lowest of their limits.
+        with optional_call:
+            words = (folder / "memory.stat").read_bytes().split()
+            limits.append(int(words[words.index(b"hierarchical_memory_limit") + 1]))
     return limits
+
+
+def _cgroup_folders(root: Path) -> list[Path]:
+    """Return the folders of the control groups that may limit this process's memory."""
+    lines = []
+    folders = []
+    with optional_call:
+        lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
+    for line in lines:
+        with optional_call:
+            _, controllers, name = line.split(":", 2)
+            # Version 2 of control groups has one tree, and version 1 has one for each controller.
+            tree = "memory" if controllers else ""
+            if tree in controllers.split(","):
+                group = Path(name.lstrip("/"))
+                folders += [root / "sys/fs/cgroup" / tree / it for it in (group, *group.parents)]
+    return folders

@@ -20,10 +20,16 @@ from os import posix_spawn, waitpid
 from pathlib import Path
 from typing import TypeVar
 
+from multipaxos.system.calls import needed_call, optional_call
+
 T = TypeVar("T")
 
 SELECT_SOCKETS_MAX = 1024
 """select() takes only the descriptors below this number."""
+USUAL_FILE_LIMIT = 1024
+"""The limit on open files that is assumed if the system does not report its own."""
+INHERITED_FILES_MAX = 2**16
+"""If the system does not list the open descriptors, those below this number are closed."""
 
 # -------------------------------------------------------------------------------------------- files
 
@@ -43,15 +49,16 @@ def allow_open_files(wanted: int) -> int:
     """Raise the limit on open files towards *wanted*, and return how many of them it allows."""
     if not hasattr(select, "poll"):  # Some builds of Python for macOS lack it.
         wanted = min(wanted, SELECT_SOCKETS_MAX)
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    soft = hard = USUAL_FILE_LIMIT
+    with optional_call:
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return wanted
     granted = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    try:
+    with optional_call:  # Some systems have a further limit that getrlimit does not report.
         resource.setrlimit(resource.RLIMIT_NOFILE, (granted, hard))
-    except (OSError, ValueError):
-        return soft  # Some systems have a further limit that getrlimit does not report.
-    return granted
+        return granted
+    return soft
 
 
 # -------------------------------------------------------------------------------------------- locks
@@ -59,7 +66,8 @@ def allow_open_files(wanted: int) -> int:
 
 def lock_file(descriptor: int) -> None:
     """Lock the open file against all other descriptors, or raise BlockingIOError."""
-    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    with needed_call("flock"):
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 def unlock_file(descriptor: int) -> None:
@@ -72,7 +80,8 @@ def locked_directory(directory: Path) -> Iterator[None]:
     """Wait until no other process has locked *directory*, and lock it."""
     descriptor = os.open(directory, os.O_RDONLY)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        with needed_call("flock"):
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield
     finally:
         os.close(descriptor)
@@ -82,7 +91,8 @@ def lock_bytes(descriptor: int, start: int, count: int = 1, *, is_shared: bool =
     """Try to lock *count* bytes without blocking; return whether they are locked."""
     kind = fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX
     try:
-        fcntl.lockf(descriptor, kind | fcntl.LOCK_NB, count, start)
+        with needed_call("lockf"):
+            fcntl.lockf(descriptor, kind | fcntl.LOCK_NB, count, start)
     except OSError as error:
         if error.errno in (errno.EACCES, errno.EAGAIN):
             return False
@@ -92,13 +102,15 @@ def lock_bytes(descriptor: int, start: int, count: int = 1, *, is_shared: bool =
 
 def unlock_bytes(descriptor: int, start: int, count: int = 1) -> None:
     """Unlock these bytes, if this process has locked them."""
-    fcntl.lockf(descriptor, fcntl.LOCK_UN, count, start)
+    with needed_call("lockf"):
+        fcntl.lockf(descriptor, fcntl.LOCK_UN, count, start)
 
 
 def is_first_byte_locked(descriptor: int) -> bool:
     """Return whether another process has locked byte 0."""
     try:
-        os.lockf(descriptor, os.F_TEST, 1)  # It tests the file's position, which stays 0.
+        with needed_call("lockf"):
+            os.lockf(descriptor, os.F_TEST, 1)  # It tests the file's position, which stays 0.
     except (BlockingIOError, PermissionError):
         return True
     return False
@@ -146,20 +158,21 @@ def run_daemonized(claim: Callable[[], T]) -> T | None:
                     os.wait()  # claim() failed, and a container may have no init to reap the child.
             return None
         if claimed := claim():
-            os.setsid()
+            with optional_call:
+                os.setsid()
             to_parent.write(b"won")
         return claimed
 
 
 def detach_from_parent() -> None:
     """Detach from the parent's terminal, and close the inherited sockets and pipes."""
-    with suppress(PermissionError):  # It already leads a session.
+    with optional_call:  # It may already lead a session.
         os.setsid()
     descriptor_directory = "/proc/self/fd" if sys.platform == "linux" else "/dev/fd"
-    for name in os.listdir(descriptor_directory):  # noqa: PTH208
-        if int(name) > sys.stderr.fileno():
-            with suppress(OSError):
-                os.close(int(name))
+    end = INHERITED_FILES_MAX
+    with optional_call:
+        end = 1 + max(map(int, os.listdir(descriptor_directory)))  # noqa: PTH208
+    os.closerange(sys.stderr.fileno() + 1, end)
 
 
 def terminate_self() -> None:

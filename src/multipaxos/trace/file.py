@@ -2,11 +2,12 @@
 
 import errno
 import json
-import mmap
+import os
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import BinaryIO
 
 from multipaxos.text_file import TextFileError, error_with_path, read_lines
 from multipaxos.trace.events import TIME_DECIMALS, TraceEvent
@@ -152,15 +153,23 @@ def _repair_last_line(path: Path) -> None:
     with path.open("r+b") as file:
         if not _LINE_PREFIX.startswith(file.read(len(_LINE_PREFIX))):
             raise FileExistsError(errno.EEXIST, "the file exists and is not a trace", str(path))
-        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as contents:
-            last_line_start = contents.rfind(b"\n") + 1
-            if last_line_start == len(contents):
-                return
-        file.seek(last_line_start)
-        if _is_truncated(file.read()):
-            file.truncate(last_line_start)
+        last_line = _read_last_line(file)
+        if not last_line:
+            return
+        if _is_truncated(last_line):
+            file.truncate(file.tell() - len(last_line))
         else:
             file.write(b"\n")
+
+
+def _read_last_line(file: BinaryIO) -> bytes:
+    """Return what follows the last newline in *file*, and leave its position at the end."""
+    size = file.seek(0, os.SEEK_END)
+    tail = b""
+    while b"\n" not in tail and len(tail) < size:
+        file.seek(max(0, size - 2 * len(tail) - 1))
+        tail = file.read()
+    return tail.rpartition(b"\n")[2]
 
 
 _LINE_PREFIX = b'{"time": '

@@ -1,7 +1,6 @@
 """Starts, monitors and kills a Valkey process, for its keeper."""
 
 import asyncio
-import ctypes
 import re
 import shutil
 import signal
@@ -12,11 +11,13 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from importlib import import_module
 from os import killpg
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
 from multipaxos.configuration.address import ConfigError
+from multipaxos.system.calls import optional_call
 from multipaxos.valkey.control import UNRESPONSIVE_SECONDS_MAX, Valkey
 from multipaxos.valkey.errors import ValkeyError
 from multipaxos.valkey.replication import RdbFile
@@ -158,7 +159,7 @@ async def _running_valkey(
 ) -> AsyncIterator[tuple[Valkey, asyncio.subprocess.Process]]:
     """Start an empty Valkey in a temporary directory, and kill it on exit."""
     settings = launch.settings
-    before_exec = _die_with_parent if sys.platform == "linux" else None
+    before_exec = _die_with_parent()
     with ExitStack() as stack:
         try:
             Path(tempfile.gettempdir()).mkdir(0o700, parents=True, exist_ok=True)  # noqa: ASYNC240 - it is quick
@@ -226,10 +227,10 @@ async def _watch_for_hang(valkey: Valkey, pid: int) -> NoReturn:
 
 def _processor_ticks(pid: int) -> int | None:
     """Return the processor time of a process's main thread; None unless this is Linux."""
-    with suppress(OSError):
+    with optional_call:
         after_name = Path(f"/proc/{pid}/task/{pid}/stat").read_bytes().rpartition(b")")[2]
-        user_and_system_ticks = after_name.split()[11:13]
-        return sum(map(int, user_and_system_ticks))
+        user_ticks, system_ticks = after_name.split()[11:13]
+        return int(user_ticks) + int(system_ticks)
     return None
 
 
@@ -249,5 +250,10 @@ async def _forward_output(
             is_muted &= "BUG REPORT END" not in text
 
 
-def _die_with_parent() -> None:
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+def _die_with_parent() -> Callable[[], object] | None:
+    """Return a call that has the kernel kill a child when its parent dies, if there is one."""
+    if sys.platform == "linux":
+        with optional_call:
+            prctl = import_module("ctypes").CDLL(None).prctl
+            return partial(prctl, PR_SET_PDEATHSIG, signal.SIGKILL)
+    return None

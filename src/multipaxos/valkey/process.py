@@ -5,6 +5,7 @@ import gc
 import logging
 import os
 import signal
+import socket
 import ssl
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -30,6 +31,7 @@ from multipaxos.runtime.operations.standard_input import watch_stdin
 from multipaxos.runtime.peers.listening import BACKLOG, describe_listen_error, listen_tcp
 from multipaxos.runtime.peers.resolver import look_up_listen_address
 from multipaxos.runtime.ports import NotStartedError
+from multipaxos.system.calls import require_socket_option
 from multipaxos.trace import printable
 from multipaxos.valkey.access import SUPPORTED_TLS_SETTINGS, restrict_tls
 from multipaxos.valkey.child_process import LaunchOptions, with_valkey
@@ -169,6 +171,7 @@ class KeeperProcess:
             http_port = HttpPort(metrics, reactor=self._reactor)
             listen_tcp(self._reactor, options.metrics, http_port, self._keepalive)
         try:
+            require_socket_option(socket.IPPROTO_TCP, "TCP_NODELAY")
             _, (host, port) = look_up_listen_address(options.listen)
             return await asyncio.get_running_loop().create_server(
                 lambda: ValkeyClientConnection(self._port),

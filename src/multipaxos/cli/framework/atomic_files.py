@@ -14,6 +14,7 @@ from multipaxos.cli.framework.entry_point import (
     CliFailureError,
     report_write_errors,
 )
+from multipaxos.system.calls import needed_call
 from multipaxos.system.files import atomic_file
 from multipaxos.system.native import native  # The POSIX or the Windows implementation.
 
@@ -43,8 +44,10 @@ def write_secret(path: Path, text: str, *, replaces: bool) -> None:
     with write_atomically(path, may_replace=replaces, failure=BadInputError) as file:
         if replaces and hasattr(os, "fchown"):  # On Windows, the folder's permissions apply.
             old = path.stat()
-            os.fchown(file.fileno(), old.st_uid, old.st_gid)
-            os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
+            with needed_call("chown"):
+                os.fchown(file.fileno(), old.st_uid, old.st_gid)
+            with needed_call("chmod"):
+                os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
         file.write(text.encode())
 
 

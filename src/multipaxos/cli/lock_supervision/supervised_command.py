@@ -20,6 +20,7 @@ from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.cli.lock_supervision import watchdog
 from multipaxos.recipes import Lock
 from multipaxos.recipes.locking.once_per_period import JobNotStartedError
+from multipaxos.system.calls import optional_call
 from multipaxos.system.clock import boot_seconds, choose_clock
 
 SIGTERM_LEASE_FRACTION = 1 / 4
@@ -128,7 +129,8 @@ class SupervisedCommand:
             and -self.exit_code in self._received_signals
         ):
             # A core dump of this process would overwrite the command's.
-            resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+            with optional_call:
+                resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
             signal.signal(-self.exit_code, signal.SIG_DFL)
             signal.raise_signal(-self.exit_code)
 

@@ -23,7 +23,6 @@ The work cannot be stopped in these cases:
 - The whole machine is frozen.
 """
 
-import ctypes
 import errno
 import fcntl
 import json
@@ -36,6 +35,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 
 POLL_SECONDS = 0.02
@@ -53,12 +53,15 @@ NAMES_MAX = 10
 FIRST_LINE_BYTES = 256
 PR_SET_CHILD_SUBREAPER = 36
 
+optional_call = suppress(OSError, ImportError, AttributeError, ValueError, LookupError)
+"""As in ``multipaxos.system.calls``, which this program cannot import."""
+
 
 def _processes() -> Iterator[tuple[int, int, str]]:
     """Yield the id, the parent and the name of each process."""
     if sys.platform == "linux":
         for folder in Path("/proc").glob("[0-9]*"):
-            with suppress(OSError, IndexError):  # It has just ended.
+            with optional_call:  # It may have just ended.
                 head, _, tail = os.fsdecode((folder / "stat").read_bytes()).rpartition(")")
                 name = head.partition("(")[2]
                 parent = tail.split()[1]
@@ -79,7 +82,9 @@ class Descendants:
     def __init__(self) -> None:
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it is ignored, no exit is reported.
         if sys.platform == "linux":
-            ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+            with optional_call:
+                ctypes = import_module("ctypes")
+                ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
         self.names: dict[int, str] = {}
         """The names of the processes that were last seen, by process id."""
         self.command_process: dict[int, str] = {}
@@ -135,10 +140,11 @@ class Descendants:
             for pid in wanted - self._kill_pipes.keys():
                 # Whichever end of the pipe is closed first, the other signals that to its owner.
                 for end in self._kill_pipes.setdefault(pid, os.pipe()):
-                    with suppress(ProcessLookupError):
-                        fcntl.fcntl(end, fcntl.F_SETOWN, pid)
+                    with optional_call:
                         fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
                         fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
+                        # The owner comes last, or gVisor would signal it at once.
+                        fcntl.fcntl(end, fcntl.F_SETOWN, pid)
 
 
 def _send_signal(pid: int, signal_number: int) -> None:
@@ -236,7 +242,8 @@ class Watchdog:
             finally:
                 os._exit(1)
         child_socket.close()
-        os.setsid()
+        with optional_call:
+            os.setsid()
         # Forward the signals that the group received before the command existed.
         for signal_number in signal.sigpending() & set(TERMINATING_SIGNALS):
             os.kill(pid, signal_number)

@@ -1,6 +1,7 @@
 """Does a client's network I/O and waiting with asyncio streams."""
 
 import asyncio
+import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from math import inf
@@ -12,6 +13,7 @@ from multipaxos.client.discovery.dns_cache import cached_host
 from multipaxos.client.servers import Endpoint
 from multipaxos.client.transport.backend import RECEIVE_BYTES, IOBackend
 from multipaxos.client.transport.tls_errors import is_tls_failure
+from multipaxos.system.calls import optional_call
 from multipaxos.system.forking import release_descriptor
 
 A = TypeVar("A")
@@ -31,11 +33,26 @@ async def connect_streams(server: Endpoint, **options: Any) -> Streams:
     *others, last = host.addresses()
     for address in others:
         try:
-            return await asyncio.open_connection(address, port, **options)
+            return await asyncio.open_connection(sock=await _connect(address, port), **options)
         except OSError as error:
             if is_tls_failure(error):
                 raise  # The server is reachable. An error at the next address would hide the cause.
-    return await asyncio.open_connection(last, port, **options)
+    return await asyncio.open_connection(sock=await _connect(last, port), **options)
+
+
+async def _connect(address: str, port: int) -> socket.socket:
+    """Connect to an IP address. With a socket of its own, asyncio would insist on TCP_NODELAY."""
+    family, *_, socket_address = socket.getaddrinfo(address, port, flags=socket.AI_NUMERICHOST)[0]
+    connection = socket.socket(family)
+    try:
+        connection.setblocking(False)  # noqa: FBT003 - it takes no keyword
+        with optional_call:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        await asyncio.get_running_loop().sock_connect(connection, socket_address)
+    except BaseException:
+        connection.close()
+        raise
+    return connection
 
 
 async def none_on_timeout(seconds: float, awaitable: Awaitable[A]) -> A | None:

@@ -16,6 +16,7 @@ from multipaxos.instruments.bench.credentials import BenchCredentials
 from multipaxos.instruments.bench.plan import Endpoint
 from multipaxos.instruments.bench.reply_stats import ReplyStats
 from multipaxos.instruments.bench.requests import OK_REPLY, RequestBatch
+from multipaxos.system.calls import optional_call
 
 READABLE = select.POLLIN
 WRITABLE = select.POLLOUT
@@ -92,7 +93,8 @@ class Connection:
         family, address, self._host = next(self._addresses)
         self._socket = socket.socket(family, socket.SOCK_STREAM)
         self._socket.settimeout(0)
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        with optional_call:
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         error = self._socket.connect_ex(address)
         if error not in (0, errno.EINPROGRESS):
             raise OSError(error, os.strerror(error))

@@ -6,6 +6,9 @@ from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
 
+from multipaxos.system.calls import optional_call
+from multipaxos.system.memory import physical_bytes
+
 IN_MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs", "devtmpfs")
 
 
@@ -30,11 +33,10 @@ def file_system_in_mounts(directory: Path, mounts: str) -> str:
 
 def file_system_type(directory: Path) -> str:
     """Return the kind of file system that holds *directory* on this machine; "" if unknown."""
-    try:
+    with optional_call:
         mounts = Path("/proc/self/mounts").read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        return ""
-    return file_system_in_mounts(directory, mounts)
+        return file_system_in_mounts(directory, mounts)
+    return ""
 
 
 def is_in_memory(directory: Path) -> bool:
@@ -60,7 +62,7 @@ def describe_host(directory: Path) -> HostDescription:
     return HostDescription(
         processor=_processor(),
         processors=os.cpu_count() or 1,
-        memory_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
+        memory_bytes=physical_bytes(),
         system=f"{platform.system()} {platform.release()}",
         python=platform.python_version(),
         multipaxos=version("multipaxos"),
@@ -91,13 +93,12 @@ class ProcessUsage:
 
 def read_process_usage(pid: int, proc: Path = Path("/proc")) -> ProcessUsage | None:
     """Return the usage of process *pid*, or None if it does not exist."""
-    try:
+    with optional_call:
         stat = (proc / str(pid) / "stat").read_text(encoding="utf-8", errors="replace")
         pages = (proc / str(pid) / "statm").read_text(encoding="utf-8").split()[1]
-    except (OSError, IndexError):
-        return None
-    # The program name is in parentheses, and may contain any character.
-    fields = stat.rpartition(")")[2].split()
-    user_ticks = int(fields[11])
-    system_ticks = int(fields[12])
-    return ProcessUsage((user_ticks + system_ticks) / TICKS_PER_SECOND, int(pages) * PAGE_BYTES)
+        # The program name is in parentheses, and may contain any character.
+        fields = stat.rpartition(")")[2].split()
+        user_ticks = int(fields[11])
+        system_ticks = int(fields[12])
+        return ProcessUsage((user_ticks + system_ticks) / TICKS_PER_SECOND, int(pages) * PAGE_BYTES)
+    return None

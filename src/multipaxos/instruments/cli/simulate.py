@@ -54,6 +54,7 @@ from multipaxos.instruments.simulation.plan import (
     parse_numbers,
     why_no_redis_clients,
 )
+from multipaxos.system.calls import optional_call
 
 SEED_MAX = 999_999_999
 RUNS_MAX = 999_999_999
@@ -267,10 +268,9 @@ def _simulate_recipes(options: dict[str, Any]) -> int:
 
 
 def _cpu_count() -> int:
-    # Not every system has sched_getaffinity.
-    get_affinity = getattr(os, "sched_getaffinity", None)
-    if get_affinity:
-        return len(get_affinity(0))
+    if sys.platform == "linux":
+        with optional_call:
+            return len(os.sched_getaffinity(0))
     return os.cpu_count() or 1
 
 

@@ -1,5 +1,6 @@
 """Opens the TCP ports of a server, or of our Redis proxy."""
 
+import socket
 from typing import Any
 
 from twisted.internet.error import CannotListenError
@@ -9,6 +10,7 @@ from multipaxos.loop.keepalive import Keepalive
 from multipaxos.loop.reactor import Reactor
 from multipaxos.runtime.peers.resolver import look_up_listen_address
 from multipaxos.runtime.ports import NotStartedError
+from multipaxos.system.calls import require_socket_option
 
 BACKLOG = 4096
 """The listen backlog: thousands of clients may connect at once."""
@@ -30,6 +32,10 @@ def listen_tcp(reactor: Reactor, address: Address, factory: Any, keepalive: Keep
 def describe_listen_error(error: OSError | CannotListenError) -> str:
     """Return the operating system's reason why listening failed."""
     cause = error.socketError if isinstance(error, CannotListenError) else error
+    try:
+        require_socket_option(socket.SOL_SOCKET, "SO_REUSEADDR")
+    except OSError as refusal:
+        cause = refusal
     if isinstance(cause, OSError) and cause.strerror:
         return cause.strerror
     return str(cause)

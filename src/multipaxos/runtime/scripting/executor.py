@@ -54,7 +54,7 @@ from multipaxos.machines.versions.conversions import downgrade_command
 from multipaxos.machines.versions.definitions import with_durations
 from multipaxos.runtime.scripting.executions import ScriptExecution
 from multipaxos.runtime.scripting.sandbox import Sandbox, StoppedError, stop_reason_for
-from multipaxos.system.clock import wall_microseconds
+from multipaxos.system.clock import thread_time, wall_microseconds
 
 CHECK_SECONDS = 0.01
 """The interval at which a running script's processor time is checked."""
@@ -123,7 +123,7 @@ class Executor:
         """Run *execution*, and store in it either its replies or why it was stopped."""
         self._execution = execution
         self._wall_microseconds = wall_microseconds()
-        self._cpu_time_at_start = time.thread_time()
+        self._cpu_time_at_start = thread_time()
         self._check_at = time.monotonic() + CHECK_SECONDS
         self._command_count = self._output_characters = 0
         try:
@@ -192,7 +192,7 @@ class Executor:
             cost_seconds = SECONDS_PER_COST_UNIT * self._execution.workspace.total_cost
             extra_seconds = COMMAND_SECONDS * self._command_count + cost_seconds
             seconds_max = min(SECONDS_MAX + extra_seconds, SECONDS_WITH_COMMANDS_MAX)
-            if time.thread_time() - self._cpu_time_at_start > seconds_max:
+            if thread_time() - self._cpu_time_at_start > seconds_max:
                 self.stop(AbortReason.TIME)
         return self._execution.stop_reason is not None
 

@@ -5,7 +5,6 @@ The server waits up to a tenth of a second for each batch of scripts, and nearly
 that time. A script that takes longer is called *slow*, and continues in the background.
 """
 
-import time
 from functools import cache, partial
 from queue import SimpleQueue
 from threading import Lock, Thread
@@ -14,6 +13,7 @@ from typing import TypeAlias
 from multipaxos.front_end.commands.script_protocol import AbortReason
 from multipaxos.front_end.unexpected_errors import report_unexpected_error
 from multipaxos.runtime.scripting.executions import ScriptBatch, ScriptExecution
+from multipaxos.system.clock import process_time, thread_time
 from multipaxos.system.platforms import why_lua_fails
 from multipaxos.thresholds import INLINE_SECONDS_MAX
 
@@ -68,9 +68,9 @@ class ScriptThreads:
             return
         finished.acquire()
         inbox.put((batch, finished))
-        cpu_deadline = time.process_time() + INLINE_SECONDS_MAX / 2
+        cpu_deadline = process_time() + INLINE_SECONDS_MAX / 2
         for _ in range(WAITS_MAX):
-            if finished.acquire(timeout=INLINE_SECONDS_MAX) or time.process_time() > cpu_deadline:
+            if finished.acquire(timeout=INLINE_SECONDS_MAX) or process_time() > cpu_deadline:
                 break
         batch.close()
 
@@ -97,11 +97,11 @@ class ScriptThreads:
 
         def execute(deadline: float, execution: ScriptExecution) -> bool:
             executor.execute(execution)
-            return time.thread_time() < deadline
+            return thread_time() < deadline
 
         def serve() -> None:
             for batch, finished in iter(inbox.get, None):
-                batch.execute_all(partial(execute, time.thread_time() + BATCH_SECONDS))
+                batch.execute_all(partial(execute, thread_time() + BATCH_SECONDS))
                 # The batch refers to a whole state, which must not be kept alive while the thread
                 # is idle.
                 del batch
