@@ -35,6 +35,8 @@ from multipaxos.instruments.invariants.conformance import (
 from multipaxos.instruments.invariants.linearizability import find_violation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.register import Register
 from multipaxos.text_file import read_lines
 from multipaxos.trace import TraceEvent, check_trace, parse_line, write_trace
@@ -426,6 +428,80 @@ def test_a_result_that_contradicts_the_chosen_links_is_a_violation(tmp_path: Pat
     explanation = violation_message(tmp_path, files)
 
     assert "answers ann/2 with 3; by the chosen links it comes to 2" in explanation
+
+
+TTL_AND_GET = pack_pipeline([("PTTL", "lasting"), ("GET", "plain")], reads=True)
+TIMED_COMMANDS = (
+    ("SET", "plain", "old"),
+    ("SET", "brief", "v", "PX", "200"),
+    ("SET", "lasting", "v", "EX", "100"),
+    ("GET", "brief"),
+    ("PTTL", "lasting"),
+    ("KEYS", "*"),
+    ("SET", "plain", "new"),
+    ("GET", "plain"),
+    TTL_AND_GET,
+)
+
+
+@pytest.fixture(scope="module")
+def timed_events() -> list[TraceEvent]:
+    return list(run_commands(PipelinedMachine(Dictionary()), *TIMED_COMMANDS).trace.events)
+
+
+def test_keys_that_expire_are_no_violation(tmp_path, timed_events):
+    verdict = check_traces(tmp_path, split_by_server(timed_events))
+
+    assert verdict.violation is None, verdict.violation
+    assert "I11 Linearizable" in verdict.judged
+    assert verdict.remarks == [
+        (
+            "I11 Linearizable leaves out the reads that depend on a server's clock, such as TTL, "
+            'of "lasting".'
+        )
+    ]
+
+
+@pytest.mark.parametrize("links_back", [1, 2], ids=["as of the write's link", "as of an older one"])
+def test_a_stale_read_is_caught_beside_keys_that_expire(tmp_path, timed_events, links_back):
+    files = split_by_server(timed_events)
+    del files["C"]  # Otherwise I14 would catch the read first.
+    (read,) = (line for lines in files.values() for line in lines if line.get("result") == "new")
+    read.update(result="old", link=read["link"] - links_back)
+
+    explanation = violation_message(tmp_path, files)
+
+    assert explanation.startswith("I11 Linearizable")
+    assert 'GET "plain" -> "old"' in explanation
+    assert 'is stale: link 8 gives "new"' in explanation
+
+
+def test_a_wrong_read_is_caught_in_a_pipeline_with_a_ttl(tmp_path, timed_events):
+    files = split_by_server(timed_events)
+    find_returned_line(files, "reads")["result"][1] = "old"
+
+    assert violation_message(tmp_path, files).startswith("I11 Linearizable")
+
+
+def test_calls_after_a_link_that_the_traces_lack_are_left_out(tmp_path, timed_events):
+    lines = split_by_server(timed_events)["A"]
+    first_gap = find_index(lines, lambda line: line.get("instance") == 8)
+    later_calls = [line for line in lines[first_gap:] if line["kind"] in ("called", "returned")]
+
+    verdict = check_traces(tmp_path, {"A": lines[:first_gap] + later_calls})
+
+    assert verdict.violation is None, verdict.violation
+    assert any("I11 Linearizable leaves out 2 calls" in remark for remark in verdict.remarks)
+
+
+def test_each_server_may_add_its_own_time_to_a_retry(tmp_path):
+    command = Dictionary().dated(("SET", "k", "v", "PXAT", "9000"), 1000)
+    files = split_by_server(run_commands(Dictionary(), command).trace.events)
+    index = find_index(files["A"], lambda line: line["kind"] == "called")
+    call = files["A"][index]
+    files["A"].insert(index, call | {"arguments": [*call["arguments"][:-1], "999"]})
+
+    assert check_traces(tmp_path, files).violation is None
 
 
 def test_a_catch_up_of_a_dictionary_is_compared_key_by_key(tmp_path: Path) -> None:

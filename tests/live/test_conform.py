@@ -10,13 +10,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import redis
+import rq
 from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
 from harness.virtual.clients import request
 from typing_extensions import override
 
-from multipaxos.client import Chosen, Client
+from multipaxos.client import Chosen, Client, connect
 from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
 from multipaxos.instruments.cli.server_harness import wait_until
+from multipaxos.recipes import Election, Lock, Schedule, Semaphore
 from multipaxos.trace import check_trace, parse_line
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
@@ -171,6 +174,55 @@ def send_pipelines(cluster: LiveCluster, uid: str, number: int) -> None:
         connection.sendall(b"GET\r\nGET\r\n")
         replies = [received.readline() for _ in range(4)]
         assert replies[1] == replies[3]
+
+
+def use_time_and_chance(client: redis.Redis) -> None:
+    client.set("brief", "v", px=1)
+    assert wait_until(lambda: client.get("brief") is None, seconds=WAIT_SECONDS_MAX)
+    client.set("lasting", "v", exat=2**32)
+    client.pipeline(transaction=False).pttl("lasting").pexpiretime("lasting").get("brief").execute()
+    client.execute_command("FINGERPRINT", "lasting")
+    client.eval("return redis.call('SET', KEYS[1], redis.call('PTTL', KEYS[2]))", 2, "k", "lasting")
+    client.xadd("stream", {"field": "value"})
+    client.xinfo_stream("stream")
+    client.sadd("set", *range(9))
+    client.pipeline(transaction=False).srandmember("set", 3).spop("set").randomkey().execute()
+
+
+def use_recipes(cluster: LiveCluster) -> None:
+    def has_renewed() -> bool:
+        return any(b"PEXPIRE" in cluster.trace_path(uid).read_bytes() for uid in UIDS)
+
+    with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+        with Lock(store, key="lock"), Semaphore(store, key="semaphore", permits=2):
+            assert wait_until(has_renewed, seconds=WAIT_SECONDS_MAX)
+        for recipe in Election(store, key="leader"), Schedule(store, key="job", every_seconds=0.1):
+            has_run = threading.Event()
+            recipe.start(lambda *_, has_run=has_run: has_run.set())
+            assert has_run.wait(WAIT_SECONDS_MAX)
+            recipe.stop()
+
+
+def test_ordinary_use_raises_no_false_alarm(tmp_path: Path) -> None:
+    cluster = TracedCluster(tmp_path, master=True)
+    with ExitStack() as stack:
+        stack.callback(cluster.close)
+        cluster.start(*UIDS)
+        cluster.propose("A", "first")
+        address = cluster.config.servers["B"].client
+        client = stack.enter_context(redis.Redis(address.host, address.port, socket_timeout=None))
+        use_recipes(cluster)
+        use_time_and_chance(client)
+        queue = rq.Queue(connection=client)
+        job = queue.enqueue("math.sqrt", 4)
+        worker = [Path(sys.executable).with_name("rq"), "worker", "--burst"]
+        subprocess.run([*worker, "--url", f"redis://{address}"], check=True)
+        assert job.return_value() == 2
+
+    result = run_conform(*map(cluster.trace_path, UIDS))
+
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "I11 Linearizable          holds" in result.stdout
 
 
 def test_the_verdict_names_a_missing_trace(tmp_path: Path) -> None:

@@ -173,13 +173,16 @@ class ReferenceModel:
         """Return the machine in the version that applies *link*."""
         return self._newest_machine.of_version(version_of_machine(self.charter_before(link)))
 
-    def possible_read_results(self, link: int, read: Command) -> Iterator[Result]:
-        """Yield what a *read* in *link*, or as of it, may have returned."""
+    def possible_read_results(
+        self, link: int, read: Command, *, is_after_link: bool = False
+    ) -> Iterator[Result]:
+        """Yield what a *read* as of *link* may return. It may be in it, unless *is_after_link*."""
         prefix = self.state_before(link + 1)
+        values = [prefix.value] if is_after_link else [prefix.value, *prefix.intermediate_states]
         machines = [self.machine]
         if version_of_machine(self.charter_before(link)) < self.machine.version:
             machines.append(self.machine_for_link(link))  # The upgrade has been finished since.
-        for machine, value in product(machines, (prefix.value, *prefix.intermediate_states)):
+        for machine, value in product(machines, values):
             _, result = apply_safely(machine.at(prefix.time), value, read)
             yield result
 

@@ -65,6 +65,8 @@ def parse_traced_outcome(line: TraceLine) -> Outcome:
 class _Attempt:
     """One attempt of a request at one server. It has an *outcome* once it has returned."""
 
+    command: Command
+    """Each server may add its own time, random seed or limits to the client's command."""
     called_at: float
     returned_at: float | None = None
     outcome: Outcome | None = None
@@ -99,7 +101,7 @@ class HistoryBuilder:
     def record_call(self, line: TraceLine) -> None:
         """Record a ``called`` event."""
         request = self._request(line)
-        attempt = _Attempt(line.event.seconds)
+        attempt = _Attempt(parse_traced_command(line), line.event.seconds)
         request.pending_by_server[line.event.server] = attempt
         request.attempts.append(attempt)
 
@@ -112,7 +114,7 @@ class HistoryBuilder:
         attempt = request.pending_by_server.pop(line.event.server, None)
         if attempt is None:
             # The call was made before the trace began.
-            attempt = _Attempt(BEFORE_TRACE_START)
+            attempt = _Attempt(parse_traced_command(line), BEFORE_TRACE_START)
             request.attempts.append(attempt)
         attempt.outcome = parse_traced_outcome(line)
         attempt.returned_at = line.event.seconds
@@ -186,7 +188,7 @@ class HistoryBuilder:
     ) -> Iterable[Operation]:
         if self.machine.is_read(request.command):
             return [
-                read_attempt.to_operation(request_id, request.command)
+                read_attempt.to_operation(request_id, read_attempt.command)
                 for read_attempt in request.attempts
             ]
         if request.command[0] == SCRIPT and chosen is None:
@@ -215,7 +217,9 @@ class HistoryBuilder:
         request_id = parse_request(name)
         command = parse_traced_command(line)
         request = self._requests.setdefault(request_id, _TracedRequest(command))
-        if request.command != command and not _is_noop_placeholder(command):
+        # No server adds anything to a command without a key.
+        is_changed = request.command != command and is_keyless(request.command)
+        if is_changed and not _is_noop_placeholder(command):
             raise BadTracesError(
                 f"{line.location}: request {name} is {command}, "
                 f"and it was {request.command} before."

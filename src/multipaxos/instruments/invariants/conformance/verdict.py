@@ -8,6 +8,11 @@ from multipaxos.chain.links import Link, Nothing
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.invariants.conformance.gaps import find_gaps
 from multipaxos.instruments.invariants.conformance.merge import CausalMerge, MergedTrace
+from multipaxos.instruments.invariants.conformance.stale_reads import (
+    check_reads,
+    count_calls_beyond,
+    keys_of_timed_reads,
+)
 from multipaxos.instruments.invariants.conformance.trace_files import (
     ParsedTrace,
     TraceLine,
@@ -17,6 +22,7 @@ from multipaxos.instruments.invariants.conformance.trace_files import (
     traced_state_machine,
 )
 from multipaxos.instruments.invariants.conformance.trace_replay import TraceReplay
+from multipaxos.instruments.invariants.formatting import format_result
 from multipaxos.instruments.invariants.linearizability import (
     History,
     UndecidedError,
@@ -49,6 +55,7 @@ from multipaxos.trace.descriptions.events import event_sentence
 from multipaxos.trace.descriptions.values import pluralize
 
 EVIDENCE_LINES_MAX = 12
+NAMED_KEYS_MAX = 10
 EVENTS_PER_PROGRESS_REPORT = 1000
 CHECKED_BY_SAVES = (
     AGREEMENT,
@@ -213,16 +220,39 @@ class _TraceChecker:
         return is_register and self.replay.history_builder.are_keyless
 
     def _check_history(self) -> None:
-        untraced_writes = self.replay.history_builder.untraced_writes(
-            self._chosen_links(), covers_whole_chain=self.covers_whole_chain
-        )
         try:
-            check_linearizable([*self.verdict.history, *untraced_writes], self.machine)
+            if self._uses_only_the_register():  # Then nothing expires.
+                self._search_for_an_order()
+            else:
+                self._check_order_of_chain()
         except InvariantViolation as violation:
             self.replay.line = None
             self._record_violation(violation)
         except UndecidedError as error:
             self.verdict.undecided = str(error)
+
+    def _search_for_an_order(self) -> None:
+        untraced_writes = self.replay.history_builder.untraced_writes(
+            self._chosen_links(), covers_whole_chain=self.covers_whole_chain
+        )
+        check_linearizable([*self.verdict.history, *untraced_writes], self.machine)
+
+    def _check_order_of_chain(self) -> None:
+        verdict = self.verdict
+        model = self.replay.invariants.applied.model
+        if count := count_calls_beyond(verdict.history, model):
+            verdict.remarks.append(
+                f"{LINEARIZABLE} leaves out {pluralize(count, 'call')}: the traces do not show "
+                f"what link {model.length} holds."
+            )
+        if keys := [*map(format_result, keys_of_timed_reads(verdict.history, model.machine))]:
+            if len(keys) > NAMED_KEYS_MAX:
+                keys[NAMED_KEYS_MAX:] = [f"{len(keys) - NAMED_KEYS_MAX} more"]
+            verdict.remarks.append(
+                f"{LINEARIZABLE} leaves out the reads that depend on a server's clock, such as "
+                f"TTL, of {format_names(keys)}."
+            )
+        check_reads(verdict.history, model, self._chosen_links())
 
     def _chosen_links(self) -> dict[int, Link]:
         return {number: link.value for number, link in self.replay.invariants.chosen.items()}
