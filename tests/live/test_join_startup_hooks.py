@@ -139,4 +139,11 @@ def test_a_dependency_may_lie_in_the_programs_zip_file(machine, site_packages):
 
 @pytest.mark.usefixtures("site_packages")
 def test_variables_that_the_program_ignores_do_not_reach_its_server(machine):
-    use_server_and_proxy(machine, ("-I", "-c", PROGRAM), PYTHONHOME="/nonexistent")
+    use_server_and_proxy(machine, ("-I", "-c", PROGRAM), PYTHONHASHSEED="invalid")
+
+
+@pytest.mark.usefixtures("site_packages")
+def test_the_program_may_set_pythonhome_for_its_own_children(machine):
+    program = f"import os; os.environ['PYTHONHOME'] = '/nonexistent'\n{PROGRAM}"
+
+    use_server_and_proxy(machine, ("-c", program))

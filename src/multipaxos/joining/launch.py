@@ -4,6 +4,7 @@ import json
 import os
 import sys
 from dataclasses import asdict, astuple
+from pathlib import Path
 
 from multipaxos.joining import background
 from multipaxos.joining.directory import LOG_FILE
@@ -13,13 +14,7 @@ from multipaxos.joining.python_environment import interpreter, python_path
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.native import native
 
-EXCLUDED_VARIABLE_PREFIXES = (
-    "MULTIPAXOS_",
-    "NOTIFY_SOCKET",
-    "WATCHDOG_",
-    "PYTHONPATH",
-    "PYTHONWARNINGS",
-)
+EXCLUDED_VARIABLE_PREFIXES = ("MULTIPAXOS_", "NOTIFY_SOCKET", "WATCHDOG_", "PYTHONWARNINGS")
 """
 These environment variables are meant for the application, so the child does not inherit them.
 
@@ -64,6 +59,7 @@ def _launch(
     }
     environment = _inherited_environment()
     environment[background.LAUNCH_CONFIG_VARIABLE] = json.dumps(launch_config)
+    environment["PYTHONPATH"] = str(Path(os.__file__).parent)  # In case PYTHONHOME is wrong.
     # Without escapes, a folder's name keeps its bytes even if the child has another encoding.
     environment[PATH_VARIABLE] = json.dumps(python_path(), ensure_ascii=False)
     environment["PYTHONIOENCODING"] = "utf-8"
