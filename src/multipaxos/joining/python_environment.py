@@ -17,7 +17,7 @@ LIBRARIES = (
     *("cryptography", "cffi", "_cffi_backend", "OpenSSL", "service_identity", "pyasn1"),
     *("pyasn1_modules", "rich", "markdown_it", "mdurl", "pygments"),
     *("twisted", "attr", "attrs", "automat", "constantly", "hyperlink", "idna", "incremental"),
-    *("packaging", "zope.interface"),
+    *("packaging", "zope"),
 )
 """What the server and the proxy may import from outside the standard library."""
 
@@ -39,7 +39,7 @@ def python_path() -> list[str]:
     from there. Folders without installed packages come last, so that a module such as the
     program's ``resource.py`` does not hide a module that only the server needs.
     """
-    needed = [_package_parent(), *filter(None, map(_folder_of, LIBRARIES))]
+    needed = [_package_parent(), *_library_folders()]
     excluded = _own_folders().difference(needed)
     folders = dict.fromkeys([*_searched_folders(), *needed])
     kept = [folder for folder in folders if folder not in excluded or _has_libraries(folder)]
@@ -53,14 +53,13 @@ def _searched_folders() -> Iterator[Path]:
             yield Path(entry).absolute()
 
 
-def _folder_of(library: str) -> Path | None:
-    """Return the folder or zip file from which the program would import *library*, if any."""
-    with suppress(Exception):  # An import hook may raise anything.
-        spec = find_spec(library)
-        if spec is not None and spec.origin is not None:
-            is_package = spec.submodule_search_locations is not None
-            return Path(spec.origin).absolute().parents[library.count(".") + is_package]
-    return None
+def _library_folders() -> Iterator[Path]:
+    """Yield the folders and zip files in which the program finds our libraries. Import nothing."""
+    for library in LIBRARIES:
+        with suppress(Exception):  # An import hook may raise anything.
+            if spec := find_spec(library):
+                for location in spec.submodule_search_locations or filter(None, [spec.origin]):
+                    yield Path(location).absolute().parent
 
 
 def _own_folders() -> set[Path]:
