@@ -4,6 +4,7 @@
 The messages' contents do not matter here.
 """
 
+import errno
 import gc
 import os
 import socket
@@ -187,6 +188,23 @@ def test_no_catch_up_follows_links_that_wait_in_the_kernel() -> None:
             return catch_up in pair.received["B"]
 
         pair.run_until(is_repeated_request_answered)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux is asked what it has delivered")
+def test_links_are_delivered_if_the_kernel_does_not_say_what_it_has_delivered(monkeypatch) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOPROTOOPT, "as under gVisor")
+
+    monkeypatch.setattr("fcntl.ioctl", refuse)
+    link = Updates(updates=(Update(request_id=RequestID("c", 1), command=("x",), since=1),))
+    first = sync_message("A", "B")
+    accept = replace(first, message=Accept(proposal_id=ProposalID(1, "A"), value=link))
+    with closing(MessengerPair(tcp_only=True)) as pair:
+        for count, envelope in enumerate([first, accept, accept], 1):
+            pair.servers["A"].send(envelope)
+            pair.run_until(lambda count=count: len(pair.received["B"]) == count)
+
+        assert pair.received["B"] == [first, accept, accept]
 
 
 def test_large_messages_in_both_directions_reuse_their_connections(

@@ -6,7 +6,6 @@ The protocol's side of this is in :mod:`multipaxos.chain.slow_links`.
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from time import thread_time
 from typing import TypeVar
 
 from multipaxos.chain.evaluation import ComputeEffect
@@ -20,6 +19,7 @@ from multipaxos.machines.keyspace.cost import AbandonedError, abandonable_contex
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.change_log import ChangeLog, attach_changes
 from multipaxos.runtime.node.timestamps import refresh_queued_timestamps
+from multipaxos.system.clock import thread_time
 from multipaxos.thresholds import INLINE_SECONDS_MAX, is_large_request
 
 T = TypeVar("T")
