@@ -504,6 +504,15 @@ def test_each_server_may_add_its_own_time_to_a_retry(tmp_path):
     assert check_traces(tmp_path, files).violation is None
 
 
+def test_one_request_id_may_not_stand_for_two_keys(tmp_path):
+    files = split_by_server(run_commands(Dictionary(), ("SET", "k", "v")).trace.events)
+    index = find_index(files["A"], lambda line: line["kind"] == "called")
+    files["A"].insert(index, files["A"][index] | {"arguments": ["other", "v"]})
+
+    with pytest.raises(BadTracesError, match="before"):
+        check_traces(tmp_path, files)
+
+
 def test_a_catch_up_of_a_dictionary_is_compared_key_by_key(tmp_path: Path) -> None:
     files = split_by_server(run_commands(Dictionary(), *COMMANDS).trace.events)
     index = find_index(files["C"], lambda line: line["kind"] == "caught up")

@@ -19,7 +19,6 @@ from multipaxos.front_end.commands.proxy_protocol import (
     SUBMITS_IN_FLIGHT_MAX,
     Answer,
     ProxyMessage,
-    Status,
 )
 from multipaxos.front_end.requests.interface import NO_MAJORITY, UNAVAILABLE_REASONS
 from multipaxos.loop.reactor import Timeout
@@ -69,14 +68,6 @@ IN_FLIGHT_BYTES_MAX = 4 * 2**20
 """The limit on the total size of the requests in flight. Further requests wait in a queue."""
 WRITE_SECONDS_TARGET = 0.5
 """If writes are delayed longer, fewer are sent. Only the proxy sees their clients leave."""
-SAVES_AWAITED = 8
-"""
-The target grows by the time of this many of the server's saves, up to WRITE_SECONDS_TARGET_MAX.
-
-It must exceed the delay that the server's own throttle allows for a slow disk. Otherwise other
-clients' writes would close the proxy's window.
-"""
-WRITE_SECONDS_TARGET_MAX = REDIS_CLIENT_PATIENCE_SECONDS / 2
 SCRIPT_BLOCKED_BYTES_MAX = 64 * 2**20
 """Up to this total size, the requests that wait for a slow Lua script do not count as in flight."""
 SCRIPT_BLOCKED_POLL_SECONDS = 0.02
@@ -399,17 +390,10 @@ class Upstream:
                 call.deadline = inf
         if was_down or self._unsent_blocking:
             self.flush_soon()
-        if best is not None and best.status is not None:
-            self._adapt_to(best.status)
-        self._on_change()
-
-    def _adapt_to(self, status: Status) -> None:
-        """Allow for the slow disk and the slow scripts that the server in use reports."""
-        target_seconds = WRITE_SECONDS_TARGET + SAVES_AWAITED * status.save_ms / 1000
-        self._window.target_seconds = min(target_seconds, WRITE_SECONDS_TARGET_MAX)
         # ``held`` lists the numbers of the calls that a slow script blocks at the server.
-        if status.held:
-            self._mark_blocked_by_script(status.held)
+        if best is not None and best.status is not None and best.status.held:
+            self._mark_blocked_by_script(best.status.held)
+        self._on_change()
 
     def _mark_blocked_by_script(self, numbers: Iterable[int]) -> None:
         """Let other requests overtake the calls with these *numbers*, which wait for a script."""

@@ -217,14 +217,21 @@ class HistoryBuilder:
         request_id = parse_request(name)
         command = parse_traced_command(line)
         request = self._requests.setdefault(request_id, _TracedRequest(command))
-        # No server adds anything to a command without a key.
-        is_changed = request.command != command and is_keyless(request.command)
-        if is_changed and not _is_noop_placeholder(command):
+        if not (self._is_same_request(request.command, command) or _is_noop_placeholder(command)):
             raise BadTracesError(
                 f"{line.location}: request {name} is {command}, "
                 f"and it was {request.command} before."
             )
         return request
+
+    def _is_same_request(self, first: Command, second: Command) -> bool:
+        """Compare two attempts, apart from the time, seed or limits that a server may add."""
+        if first == second or is_keyless(first):
+            return first == second
+        return self._names_and_keys(first) == self._names_and_keys(second)
+
+    def _names_and_keys(self, request: Command) -> list[Command]:
+        return [(command[0], *self.machine.keys(command)) for command in commands_of(request)]
 
 
 _ChosenRequest: TypeAlias = tuple[int, Command]
