@@ -3,6 +3,8 @@
 from collections import Counter
 from itertools import count
 
+import pytest
+
 from multipaxos.send_window import PERIOD_SECONDS, SendWindow
 
 SIZE = 100
@@ -120,3 +122,14 @@ def test_a_request_that_is_retried_in_another_group_is_sent_once():
         window.add(("retried", 0), size=SIZE, now=0, deadline=3600, group=group)
 
     assert count_groups_sent(window, requests=10)["retried"] == 1
+
+
+@pytest.mark.parametrize("seconds_left, expected", [(2.6, "oldest"), (2.4, "newest")])
+def test_the_oldest_request_goes_next_while_a_slow_answer_would_be_in_time(seconds_left, expected):
+    window = window_with_backlog()
+    for request in "first", "second", "oldest", "newest":
+        window.add(request, size=SIZE_MIN, now=0, deadline=2 + seconds_left)
+
+    window.remove("first", now=2, is_answered=True)
+
+    assert window.take_ready(2)[0] == expected

@@ -19,6 +19,8 @@ INITIAL_SIZE = 256 * 1024
 """The limit of a new window. It lets a burst to a healthy cluster leave at once."""
 CHARGED_SIZE_MAX = 64 * 1024
 """The most that a request takes of its group's share. A huge one would stall the whole group."""
+MARGIN_SECONDS_MAX = 0.5
+"""An answer is expected to take twice as long as the last one, but at most this much longer."""
 PERIOD_SECONDS = 10.0
 """The quickest answer is measured over the current period of this length, and the one before."""
 
@@ -57,7 +59,6 @@ class SendWindow(Generic[R]):
     def __init__(
         self, *, target_seconds: float, size_min: int, deadlines_are_guesses: bool = False
     ) -> None:
-        self.target_seconds = target_seconds
         self.waiting: dict[R, _Queue[R]] = {}
         """The queue of each waiting request."""
         self.in_flight: dict[R, tuple[int, float]] = {}
@@ -65,6 +66,7 @@ class SendWindow(Generic[R]):
         self._queues: defaultdict[Hashable, _Queue[R]] = defaultdict(_Queue)
         self._last_sent_size = 0
         """The *sent_size* of the queue that went last, before it went."""
+        self._target_seconds = target_seconds
         self._size_min = size_min
         self._deadlines_are_guesses = deadlines_are_guesses
         self._size_in_flight = 0
@@ -83,6 +85,11 @@ class SendWindow(Generic[R]):
     def is_open(self) -> bool:
         """Whether a new request would be sent at once."""
         return self._size_in_flight < self._limit and not self.waiting
+
+    def set_size_min(self, size_min: int) -> None:
+        """Change the least limit. The next :meth:`take_ready` uses the room that this may make."""
+        self._size_min = size_min
+        self._limit = max(self._limit, size_min)
 
     def add(
         self, request: R, *, size: int, now: float, deadline: float, group: Hashable = None
@@ -109,16 +116,16 @@ class SendWindow(Generic[R]):
             self._lower_limit(self._size_in_flight)
             return
         delay_seconds = self._measure_delay(now - sent_at, now)
-        if delay_seconds <= self.target_seconds:
+        if delay_seconds <= self._target_seconds:
             if self.waiting:
                 # Squared, so that the limit slows down well before answers become late.
-                self._limit += size * (1 - delay_seconds / self.target_seconds) ** 2
+                self._limit += size * (1 - delay_seconds / self._target_seconds) ** 2
             return
         # One stall makes all requests in flight late. They must not each cut the limit again.
         if sent_at >= self._late_since:
             self._late_since = now
             self._late_size = self._size_in_flight + size
-        self._lower_limit(self._late_size * min(1 / 2, self.target_seconds / delay_seconds))
+        self._lower_limit(self._late_size * min(1 / 2, self._target_seconds / delay_seconds))
 
     def take_ready(self, now: float) -> list[R]:
         """Return the waiting requests that may be sent now. They count as in flight."""
@@ -153,7 +160,8 @@ class SendWindow(Generic[R]):
         _, deadline = next(iter(queue.requests.values()))
         if self._deadlines_are_guesses and now > deadline:
             return False
-        return deadline - now < 2 * self._last_answer_seconds
+        margin_seconds = min(self._last_answer_seconds, MARGIN_SECONDS_MAX)
+        return deadline - now < self._last_answer_seconds + margin_seconds
 
     def _start(self, request: R, size: int, now: float) -> None:
         # However large a request is, it leaves room for another one.

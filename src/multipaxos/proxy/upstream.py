@@ -19,6 +19,7 @@ from multipaxos.front_end.commands.proxy_protocol import (
     SUBMITS_IN_FLIGHT_MAX,
     Answer,
     ProxyMessage,
+    Status,
 )
 from multipaxos.front_end.requests.interface import NO_MAJORITY, UNAVAILABLE_REASONS
 from multipaxos.loop.reactor import Timeout
@@ -34,6 +35,7 @@ from multipaxos.thresholds import (
     REDIS_CLIENT_PATIENCE_SECONDS,
     SMALL_REQUEST_CHARACTERS,
     WRITE_WINDOW_CHARACTERS_MIN,
+    write_window_characters_min,
 )
 
 TICK_SECONDS = 0.1
@@ -390,10 +392,16 @@ class Upstream:
                 call.deadline = inf
         if was_down or self._unsent_blocking:
             self.flush_soon()
-        # ``held`` lists the numbers of the calls that a slow script blocks at the server.
-        if best is not None and best.status is not None and best.status.held:
-            self._mark_blocked_by_script(best.status.held)
+        if best is not None and best.status is not None:
+            self._adapt_to(best.status)
         self._on_change()
+
+    def _adapt_to(self, status: Status) -> None:
+        """Allow for the slow disk and the slow scripts that the server in use reports."""
+        self._window.set_size_min(write_window_characters_min(status.save_ms / 1000))
+        # ``held`` lists the numbers of the calls that a slow script blocks at the server.
+        if status.held:
+            self._mark_blocked_by_script(status.held)
 
     def _mark_blocked_by_script(self, numbers: Iterable[int]) -> None:
         """Let other requests overtake the calls with these *numbers*, which wait for a script."""

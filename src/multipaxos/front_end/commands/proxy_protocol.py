@@ -119,7 +119,7 @@ class Status(ProxyMessage):
     held: tuple[int, ...] = ()
     """The numbers of the :class:`Submit` calls that wait for a slow script."""
     save_ms: Count = 0
-    """How long the server's recent saves took on average. Releases before 0.14.0 do not send it."""
+    """The time of the server's quickest recent save. Releases before 0.14.0 do not send it."""
 
 
 # -------------------------------------------------------------------------------------------- calls

@@ -22,20 +22,16 @@ from multipaxos.loop.reactor import Scheduler
 from multipaxos.machines.chunking import count_characters
 from multipaxos.machines.pipelines import is_lease_renewal
 from multipaxos.send_window import SendWindow
-from multipaxos.thresholds import REDIS_CLIENT_PATIENCE_SECONDS, WRITE_WINDOW_CHARACTERS_MIN
+from multipaxos.thresholds import (
+    REDIS_CLIENT_PATIENCE_SECONDS,
+    WRITE_WINDOW_CHARACTERS_MIN,
+    write_window_characters_min,
+)
 
 OVERHEAD_CHARACTERS = 100
 """About how much a link needs for a request, apart from its command."""
-SAVES_AWAITED_AT_MASTER = 3
-"""
-How many saves a write may wait for, beyond the quickest write, without being late.
-
-Each save carries one link. The next link can only be full if writes wait for it meanwhile, and a
-write that just misses that link waits for one more.
-"""
-SAVES_AWAITED_AT_FOLLOWER = 4
-"""A follower's write also waits for a save before it is forwarded, and before it is answered."""
-SAVES_MEASURED = 4
+SAVES_MEASURED = 3
+"""A disk is slow only if this many saves in a row were."""
 STORE_WAIT_SECONDS = 1.0
 """
 How long a store's write waits before it is refused, which makes the store send it again.
@@ -60,10 +56,9 @@ class WriteThrottle:
         self._refuse = refuse
         settings = replica.settings
         harmful_seconds = min(settings.renewal_head_start_seconds, settings.retransmit_seconds)
-        self._network_delay_seconds = harmful_seconds / 2
         self._latest_save_seconds = deque([0.0], maxlen=SAVES_MEASURED)
         self._window = SendWindow[RequestID](
-            target_seconds=self._network_delay_seconds,
+            target_seconds=harmful_seconds / 2,
             size_min=WRITE_WINDOW_CHARACTERS_MIN,
             deadlines_are_guesses=True,
         )
@@ -73,15 +68,13 @@ class WriteThrottle:
 
     @property
     def save_seconds(self) -> float:
-        """How long the latest saves took on average."""
-        return sum(self._latest_save_seconds) / len(self._latest_save_seconds)
+        """The time of the quickest recent save."""
+        return min(self._latest_save_seconds)
 
     def record_save(self, seconds: float) -> None:
-        """Note that a save took *seconds*. Holding writes back would not make a disk quicker."""
+        """Note that a save took *seconds*."""
         self._latest_save_seconds.append(seconds)
-        is_master = self._replica.master == self._replica.uid
-        saves = SAVES_AWAITED_AT_MASTER if is_master else SAVES_AWAITED_AT_FOLLOWER
-        self._window.target_seconds = self._network_delay_seconds + saves * self.save_seconds
+        self._window.set_size_min(write_window_characters_min(self.save_seconds))
 
     def add(self, request: Request, client_kind: ClientKind) -> bool:
         """Return True if *request* may go to the protocol now. Otherwise hold it back."""
