@@ -108,8 +108,6 @@ class ConnectAttempt:
         self.is_stopped = True
         self.fail()
 
-    disconnect = stopConnecting
-
     def succeed(self) -> FakeConnection:
         """Simulate that the peer accepts the connection."""
         return FakeConnection(self.factory.buildProtocol(None))

@@ -6,7 +6,6 @@ In the help texts, a *caller* is a server that probes this server.
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from importlib.metadata import version
 from math import inf
 
 from prometheus_client import ProcessCollector
@@ -26,6 +25,7 @@ from multipaxos.runtime.monitoring.metrics import (
 )
 from multipaxos.runtime.node.health import disk_space_at
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.operator_log import release
 from multipaxos.runtime.node.status import stored_valkeys
 from multipaxos.runtime.peers.receiving import DropReason
 from multipaxos.runtime.serving.back_end import ServerBackEnd
@@ -176,19 +176,19 @@ class ServerMonitor(Collector):
         yield counter("datagrams_refused", help_text, ["reason"], refused)
 
     def _blocked_tcp(self) -> Metric:
-        help_text = "1 for each running server whose peer port cannot be reached by TCP."
+        help_text = "1 for each server whose peer port was reached by UDP, but not by TCP."
         family = GaugeMetricFamily(
             "multipaxos_peer_tcp_blocked", help_text, labels=["peer", "port"]
         )
-        for uid, address in self._server.health.peers_without_tcp().items():
-            family.add_metric([uid, str(address.port)], 1)
+        for uid, port in self._server.health.peers_without_tcp().items():
+            family.add_metric([uid, str(port)], 1)
         return family
 
     def _identity(self) -> Metric:
         labels = {
             "cluster": self._server.cluster,
             "server": self._server.uid,
-            "version": version("multipaxos"),
+            "version": release(),
         }
         return InfoMetricFamily("multipaxos_server", "The server's identity.", labels)
 

@@ -10,7 +10,6 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.configuration.address import Address
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, DiskSpace, Health, disk_space_at
@@ -140,10 +139,8 @@ def active_alarms(
         )
 
 
-def _blocked_tcp_alarms(addresses: Mapping[str, Address]) -> Iterator[tuple[str, str]]:
-    peers = " or ".join(
-        f"{uid} ({address.host}, port {address.port})" for uid, address in addresses.items()
-    )
+def _blocked_tcp_alarms(ports: Mapping[str, int]) -> Iterator[tuple[str, str]]:
+    peers = " or ".join(f"{uid} on port {port}" for uid, port in ports.items())
     if peers:
         advice = "allow TCP as well as UDP between the servers, or a large write can stop them"
         yield "MultipaxosTcpBlocked", f"cannot reach {peers} by TCP: {advice}"

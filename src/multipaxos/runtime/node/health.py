@@ -11,7 +11,6 @@ from typing import Generic, TypeVar
 from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.configuration.address import Address
 from multipaxos.runtime.node.clock_rates import ClockRates
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.probing_peers import ProbingPeer
@@ -143,16 +142,12 @@ class Health:
             self._undecided_since = self._now()
         self.undecided_seconds = self._now() - self._undecided_since
 
-    def check_tcp(self, *, unresponsive_peers: set[PeerID]) -> None:
-        """Keep checking the TCP ports of the peers that run; to be called every second or so."""
-        self._messenger.tcp_checks.update(set(self._replica.peers) - unresponsive_peers)
-
-    def peers_without_tcp(self) -> dict[PeerID, Address]:
-        """Return the address of each peer that can be reached by UDP, but not by TCP."""
+    def peers_without_tcp(self) -> dict[PeerID, int]:
+        """Return the port of each peer that was reached by UDP, but not by TCP."""
         messenger = self._messenger
         blocked = messenger.tcp_checks.blocked_peers | messenger.blocked_tcp.peers
         return {
-            uid: address
+            uid: address.port
             for uid in self._replica.peers
             if uid in blocked and (address := messenger.address_book.address_of(uid))
         }

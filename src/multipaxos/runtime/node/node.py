@@ -629,7 +629,6 @@ class Node:
         self._check_disk()
         self.health.poll()
         self.connectivity.poll()
-        self.health.check_tcp(unresponsive_peers=self.connectivity.unresponsive_peers())
         reaches_majority = self.replica.quorums.can_decide(self.connectivity.responsive_voters())
         self.health.check_progress(reaches_majority=reaches_majority)
         self._removal_notifier.poll()
@@ -700,6 +699,8 @@ class Node:
         sender = envelope.sender
         message = envelope.message
         self.first_peer_positions.setdefault(sender, (envelope.chain_id, envelope.instance))
+        if sender in self.replica.peers:
+            self.messenger.tcp_checks.peer_heard(sender)
         if isinstance(message, IAmAt):
             self.connectivity.record_reply(envelope)
             self.health.record_position(envelope, message.clock)
