@@ -33,9 +33,10 @@ boot_seconds: Callable[[], float]
 """Return the seconds since boot, or since some other fixed moment."""
 if hasattr(time, "clock_gettime"):
     boot_seconds = partial(time.clock_gettime, choose_clock(sys.platform))
-    # Leases rely on this clock, so no other may replace it.
-    with needed_call("clock_gettime for the time since boot"):
-        boot_seconds()
+    # Leases rely on this clock, so no other may replace it. The lab in a browser never reads it.
+    if sys.platform != "emscripten":
+        with needed_call("clock_gettime for the time since boot"):
+            boot_seconds()
 else:
     # On Windows, this clock counts suspended time, and time.monotonic may tick only every 16 ms.
     boot_seconds = partial(time.perf_counter)
