@@ -420,3 +420,13 @@ def test_a_reply_of_many_long_lists_is_estimated_from_few_items() -> None:
 
     assert spy.call_count < 2 * memory_budget.SAMPLED_ITEMS_MAX
     assert 0.9 * exact < budget.used_bytes < 1.1 * exact
+
+
+def test_a_cgroups_limit_counts_in_full_if_the_machines_memory_is_unknown(tmp_path, monkeypatch):
+    monkeypatch.setattr("os.sysconf", lambda _: 0)
+    files = {"proc/self/cgroup": "0::/", "sys/fs/cgroup/memory.max": str(16 * 2**30)}
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).write_text(text)
+
+    assert memory_limit_bytes(tmp_path) == 16 * 2**30

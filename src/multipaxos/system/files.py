@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, TypeVar
 
+from multipaxos.system.calls import needed_call
 from multipaxos.system.platforms import IS_WINDOWS
 
 T = TypeVar("T")
@@ -91,7 +92,8 @@ def sync_file(descriptor: int) -> None:
                 raise
         else:
             return
-    os.fsync(descriptor)
+    with needed_call("fsync"):
+        os.fsync(descriptor)
 
 
 def sync_path(path: Path) -> None:

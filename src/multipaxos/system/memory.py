@@ -100,8 +100,8 @@ def memory_limit_bytes(root: Path = Path("/")) -> int:
     if not hasattr(os, "sysconf"):
         return ASSUMED_BYTES
     rlimits = map(_soft_limit, (resource.RLIMIT_AS, resource.RLIMIT_DATA))
-    limits = (physical_bytes() or ASSUMED_BYTES, *rlimits, *_cgroup_limits(root))
-    return min(limit for limit in limits if limit > 0)
+    limits = (physical_bytes(), *rlimits, *_cgroup_limits(root))
+    return min((limit for limit in limits if limit > 0), default=ASSUMED_BYTES)
 
 
 def physical_bytes() -> int:
