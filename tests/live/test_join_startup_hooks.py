@@ -127,6 +127,18 @@ def test_a_folder_may_have_any_name(machine, site_packages):
     use_server_and_proxy(machine, ("-c", program), LC_ALL="C")
 
 
+@pytest.mark.usefixtures("site_packages")
+def test_the_directory_may_have_a_name_that_is_not_utf_8(machine):
+    use_server_and_proxy(machine, MULTIPAXOS_STATE_DIR=str(machine.folder / "caf\udce9"))
+
+
+def test_the_package_needs_no_metadata(machine, site_packages):
+    for metadata in site_packages.glob("multipaxos*.dist-info"):
+        metadata.unlink()
+
+    use_server_and_proxy(machine)
+
+
 def test_a_dependency_may_lie_in_the_programs_zip_file(machine, site_packages):
     library = site_packages / "typing_extensions.py"
     with zipfile.ZipFile(machine.folder / "app.pyz", "w") as archive:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
-from importlib.metadata import version
+from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import Any, Self, TypeAlias, TypeVar
 
@@ -166,8 +166,16 @@ def read_settings(
         metrics=address,
         tuning=tuning or {},
         is_server_disabled=_is_stopped(),
-        release="" if is_frozen() else version("multipaxos"),
+        release=_installed_release(),
     )
+
+
+def _installed_release() -> str:
+    """Return "" for a package without its metadata, as in a frozen program or a plain copy."""
+    try:
+        return version("multipaxos")
+    except PackageNotFoundError:
+        return ""
 
 
 def is_isolated() -> bool:

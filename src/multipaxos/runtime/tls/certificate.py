@@ -1,5 +1,6 @@
 """A server's certificate: loaded, checked, and reloaded when its files change."""
 
+import os
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -145,11 +146,12 @@ def _load(files: TlsFiles) -> tuple[Context, datetime]:
     context.set_options(OP_NO_COMPRESSION | OP_NO_RENEGOTIATION | OP_NO_TICKET)
     context.set_mode(MODE_RELEASE_BUFFERS)
     try:
-        context.use_certificate_chain_file(str(files.certificate_file))
-        context.use_privatekey_file(str(key_file))
+        # pyOpenSSL cannot encode a name that is not valid in the locale.
+        context.use_certificate_chain_file(os.fsencode(files.certificate_file))
+        context.use_privatekey_file(os.fsencode(key_file))
         context.check_privatekey()
         for path in client_cas:
-            context.load_verify_locations(str(path))
+            context.load_verify_locations(os.fsencode(path))
             context.set_verify(VERIFY_PEER)
         if files.client_ca_file is not None:
             context.set_verify(VERIFY_PEER | VERIFY_FAIL_IF_NO_PEER_CERT)
