@@ -124,11 +124,25 @@ def test_a_request_that_is_retried_in_another_group_is_sent_once():
     assert count_groups_sent(window, requests=10)["retried"] == 1
 
 
-@pytest.mark.parametrize("seconds_left, expected", [(2.6, "oldest"), (2.4, "newest")])
-def test_the_oldest_request_goes_next_while_a_slow_answer_would_be_in_time(seconds_left, expected):
+def test_the_limit_stays_high_only_while_the_disk_is_slow():
+    crowd = Crowd()
+    crowd.run(0.1, answer_seconds=lambda _: 0.01)
+
+    crowd.window.allow_for_saves(0.2)
+    crowd.run(5, answer_seconds=lambda _: 0.6)
+    assert not crowd.window.waiting
+    crowd.window.allow_for_saves(0.02)
+    crowd.run(4, answer_seconds=lambda _: 0.6)
+
+    assert len(crowd.window.in_flight) < CALLERS / 10
+
+
+@pytest.mark.parametrize("save_seconds, expected", [(0.2, "oldest"), (0.02, "newest")])
+def test_on_a_slow_disk_the_oldest_request_keeps_its_turn_longer(save_seconds, expected):
     window = window_with_backlog()
+    window.allow_for_saves(save_seconds)
     for request in "first", "second", "oldest", "newest":
-        window.add(request, size=SIZE_MIN, now=0, deadline=2 + seconds_left)
+        window.add(request, size=2**20, now=0, deadline=5)
 
     window.remove("first", now=2, is_answered=True)
 

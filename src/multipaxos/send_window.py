@@ -19,8 +19,12 @@ INITIAL_SIZE = 256 * 1024
 """The limit of a new window. It lets a burst to a healthy cluster leave at once."""
 CHARGED_SIZE_MAX = 64 * 1024
 """The most that a request takes of its group's share. A huge one would stall the whole group."""
-MARGIN_SECONDS_MAX = 0.5
-"""An answer is expected to take twice as long as the last one, but at most this much longer."""
+SLOW_SAVE_SECONDS = 0.05
+"""A disk is slow if each save takes this long. A few such saves exceed a server's target."""
+SLOW_DISK_SIZE_MIN = 144 * 1024
+"""The least limit on a slow disk: three full links. One is saved, one waits, one is answered."""
+SLOW_DISK_MARGIN_SECONDS = 0.5
+"""On a slow disk, answers are late but steady. One may take this much longer than the last."""
 PERIOD_SECONDS = 10.0
 """The quickest answer is measured over the current period of this length, and the one before."""
 
@@ -67,7 +71,8 @@ class SendWindow(Generic[R]):
         self._last_sent_size = 0
         """The *sent_size* of the queue that went last, before it went."""
         self._target_seconds = target_seconds
-        self._size_min = size_min
+        self._size_min = self._usual_size_min = size_min
+        self._is_disk_slow = False
         self._deadlines_are_guesses = deadlines_are_guesses
         self._size_in_flight = 0
         self._limit: float = INITIAL_SIZE
@@ -86,10 +91,16 @@ class SendWindow(Generic[R]):
         """Whether a new request would be sent at once."""
         return self._size_in_flight < self._limit and not self.waiting
 
-    def set_size_min(self, size_min: int) -> None:
-        """Change the least limit. The next :meth:`take_ready` uses the room that this may make."""
-        self._size_min = size_min
-        self._limit = max(self._limit, size_min)
+    def allow_for_saves(self, seconds: float) -> None:
+        """
+        Adapt to a server whose saves take *seconds*.
+
+        A link takes one save, whether it is full or not. So on a slow disk, a limit that is too low
+        to fill the links only lowers the rate, and makes no answer quicker.
+        """
+        self._is_disk_slow = seconds >= SLOW_SAVE_SECONDS
+        self._size_min = SLOW_DISK_SIZE_MIN if self._is_disk_slow else self._usual_size_min
+        self._limit = max(self._limit, self._size_min)
 
     def add(
         self, request: R, *, size: int, now: float, deadline: float, group: Hashable = None
@@ -160,8 +171,9 @@ class SendWindow(Generic[R]):
         _, deadline = next(iter(queue.requests.values()))
         if self._deadlines_are_guesses and now > deadline:
             return False
-        margin_seconds = min(self._last_answer_seconds, MARGIN_SECONDS_MAX)
-        return deadline - now < self._last_answer_seconds + margin_seconds
+        if self._is_disk_slow:
+            return deadline - now < self._last_answer_seconds + SLOW_DISK_MARGIN_SECONDS
+        return deadline - now < 2 * self._last_answer_seconds
 
     def _start(self, request: R, size: int, now: float) -> None:
         # However large a request is, it leaves room for another one.

@@ -77,22 +77,6 @@ A server or a proxy keeps writes of this total size in flight, however slow the 
 A thin network must have capacity to spare at this size. A follower that has fallen behind gets each
 link as a proposal and again in a catch-up, and would otherwise never gain on the master.
 """
-SLOW_DISK_CHARACTERS_PER_SECOND = 2**20
-"""How much that minimum grows for each second that a save takes."""
-SLOW_DISK_WINDOW_CHARACTERS = 144 * 1024
-"""The most to which it grows: three full links. One is saved, one waits, and one is answered."""
-
-
-def write_window_characters_min(save_seconds: float) -> int:
-    """
-    Return the smallest window for writes, if a server's saves take *save_seconds*.
-
-    A link takes one save, whether it is full or not. So on a slow disk, a window that is too small
-    to fill the links only lowers the rate, and makes no answer quicker.
-    """
-    characters = min(SLOW_DISK_CHARACTERS_PER_SECOND * save_seconds, SLOW_DISK_WINDOW_CHARACTERS)
-    return max(WRITE_WINDOW_CHARACTERS_MIN, int(characters))
-
 
 REDIS_CLIENT_PATIENCE_SECONDS = 5.0
 """How long a Redis client is assumed to wait for a reply, as redis-py does by default."""

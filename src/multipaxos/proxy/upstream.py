@@ -35,7 +35,6 @@ from multipaxos.thresholds import (
     REDIS_CLIENT_PATIENCE_SECONDS,
     SMALL_REQUEST_CHARACTERS,
     WRITE_WINDOW_CHARACTERS_MIN,
-    write_window_characters_min,
 )
 
 TICK_SECONDS = 0.1
@@ -398,7 +397,7 @@ class Upstream:
 
     def _adapt_to(self, status: Status) -> None:
         """Allow for the slow disk and the slow scripts that the server in use reports."""
-        self._window.set_size_min(write_window_characters_min(status.save_ms / 1000))
+        self._window.allow_for_saves(status.save_ms / 1000)
         # ``held`` lists the numbers of the calls that a slow script blocks at the server.
         if status.held:
             self._mark_blocked_by_script(status.held)

@@ -22,11 +22,7 @@ from multipaxos.loop.reactor import Scheduler
 from multipaxos.machines.chunking import count_characters
 from multipaxos.machines.pipelines import is_lease_renewal
 from multipaxos.send_window import SendWindow
-from multipaxos.thresholds import (
-    REDIS_CLIENT_PATIENCE_SECONDS,
-    WRITE_WINDOW_CHARACTERS_MIN,
-    write_window_characters_min,
-)
+from multipaxos.thresholds import REDIS_CLIENT_PATIENCE_SECONDS, WRITE_WINDOW_CHARACTERS_MIN
 
 OVERHEAD_CHARACTERS = 100
 """About how much a link needs for a request, apart from its command."""
@@ -74,7 +70,7 @@ class WriteThrottle:
     def record_save(self, seconds: float) -> None:
         """Note that a save took *seconds*."""
         self._latest_save_seconds.append(seconds)
-        self._window.set_size_min(write_window_characters_min(self.save_seconds))
+        self._window.allow_for_saves(self.save_seconds)
 
     def add(self, request: Request, client_kind: ClientKind) -> bool:
         """Return True if *request* may go to the protocol now. Otherwise hold it back."""
