@@ -11,7 +11,6 @@ from patroni.postgresql.mpp import get_mpp
 
 from multipaxos.patroni import config_section
 from multipaxos.patroni.multipaxos import Multipaxos
-from multipaxos.recipes import Lock
 from multipaxos.speed.batching import DATAGRAM_CHARACTERS
 
 pytestmark = pytest.mark.slow
@@ -103,7 +102,7 @@ def test_a_proxy_gets_its_share_beside_a_larger_crowd_at_the_master(cluster):
 
 
 @pytest.mark.parametrize("entrance", ["proxy", "master"])
-def test_a_store_writes_and_locks_beside_busy_redis_clients(cluster, entrance):
+def test_a_store_writes_and_takes_a_free_key_beside_busy_redis_clients(cluster, entrance):
     connect = connector(cluster, entrance)
     slow_down_disks(cluster)
     start_crowd(cluster, connect, 120)
@@ -111,7 +110,7 @@ def test_a_store_writes_and_locks_beside_busy_redis_clients(cluster, entrance):
 
     with connect_store(cluster) as store:
         assert all(store.set("k", str(number)) for number in range(5))
-        assert Lock(store, key="free").acquire(timeout_seconds=5)
+        assert store.transaction({"free": None}, ("SET", "free", "me", "PX", 10_000))
 
 
 def test_patroni_keeps_its_leader_beside_busy_redis_clients(cluster, monkeypatch):
