@@ -40,6 +40,7 @@ FORBIDDEN_IMPORTS = [
     ),
     ("opaque-requests", "multipaxos.speed.hooks", "multipaxos.machines.pipelines"),
     ("valkey-is-a-client", "multipaxos.valkey.primary", "multipaxos.machines.pipelines"),
+    ("django-stands-on-joining", "multipaxos.django.overview", "multipaxos.cli.status"),
     ("machine-layers", "multipaxos.machines.keyspace.cost", "multipaxos.machines.commands.sets"),
     ("instrument-layers", "multipaxos.instruments.bench", "multipaxos.instruments.lab"),
     ("pure", "multipaxos.chain.ledger", "time"),

@@ -22,3 +22,11 @@ class MultipaxosError(Exception):
 def capitalized(message: str) -> str:
     """Return *message* with a capital first letter; unlike ``str.capitalize``, keep the rest."""
     return message[:1].upper() + message[1:]
+
+
+def as_sentence(message: object) -> str:
+    """Return *message*, usually an error, with a capital letter and a full stop."""
+    text = str(message)
+    if not text.endswith((".", "?", "!")):
+        text += "."
+    return capitalized(text)

@@ -11,11 +11,11 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from multipaxos.cli import main
-from multipaxos.cli.cluster_access.alarms import why_not_bootstrapped
 from multipaxos.cli.recover import _next_steps
 from multipaxos.client import NotReachableError
 from multipaxos.configuration.advice import add_options_to_commands
 from multipaxos.configuration.config import load_config
+from multipaxos.health.alarms import why_not_bootstrapped
 from multipaxos.joining.generated_files import write_files
 from multipaxos.joining.settings import read_settings
 

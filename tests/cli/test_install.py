@@ -21,10 +21,10 @@ import yaml
 from click.testing import Result
 from tests.cli.test_setup import THREE_HOSTS, in_a_folder, read_all_files, run_cli  # noqa: F401 - a fixture
 
-from multipaxos.cli.cluster_access.statuses import StatusResponses
 from multipaxos.cli.deployment import checks, install
 from multipaxos.client import NotReachableError
 from multipaxos.configuration import certificates
+from multipaxos.health.statuses import StatusResponses
 from multipaxos.machines.versions.definitions import NEWEST_VERSION
 from multipaxos.runtime.node.operator_log import release
 

@@ -10,13 +10,14 @@ from click.testing import CliRunner
 
 from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.cli import main
-from multipaxos.cli.cluster_access.targets import TargetServer, TargetServers
+from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.cli.members import format_members
 from multipaxos.cli.recover import choose_survivor, record_successor
 from multipaxos.cli.status import format_statuses as status_lines_of
 from multipaxos.client import Member, NotReachableError
 from multipaxos.configuration.config import built_in_config, load_config
+from multipaxos.health.targets import TargetServer
 
 ADDRESS_OPTIONS = ["--peer", "10.0.0.4:7101", "--client", "10.0.0.4:7001"]
 
@@ -148,9 +149,7 @@ def test_recovery_counts_members_that_only_a_survivor_can_reach(
         reachable = {"A": "A", "B": reachable_from_b}[ports[server.endpoint[1]]]
         return nullcontext(SimpleNamespace(voters_heard=lambda **_: [*reachable]))
 
-    monkeypatch.setattr(
-        "multipaxos.cli.cluster_access.statuses.fetch_target_statuses", lambda _: statuses
-    )
+    monkeypatch.setattr("multipaxos.health.statuses.fetch_target_statuses", lambda _: statuses)
     monkeypatch.setattr(TargetServers, "client", client)
 
     result = CliRunner().invoke(main, ["recover"])

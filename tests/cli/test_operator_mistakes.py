@@ -18,7 +18,6 @@ from tests.runtime.test_backup_file import SMALL_STATE, make_backup
 
 from multipaxos.cli import members
 from multipaxos.cli.cluster_access import liveness_probes
-from multipaxos.cli.cluster_access.statuses import StatusResponses
 from multipaxos.cli.deployment import setup
 from multipaxos.cli.deployment.hosts import EXIT_LOST_DATA, EXIT_NEVER_HAD_DATA
 from multipaxos.cli.inspect import read_backup
@@ -26,6 +25,7 @@ from multipaxos.cli.status import format_statuses
 from multipaxos.client import AuthenticationError, BadArgumentError, Member, NotReachableError
 from multipaxos.client.sessions.pool_builder import build_pool
 from multipaxos.configuration.config import load_config
+from multipaxos.health.statuses import StatusResponses
 
 pytestmark = pytest.mark.slow
 

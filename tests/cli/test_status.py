@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 
 from multipaxos.chain.successor_chains import SuccessorChain
-from multipaxos.cli.cluster_access.alarms import has_quorum
-from multipaxos.cli.cluster_access.statuses import mark_obsolete_chains
 from multipaxos.cli.status import format_statuses, statuses_as_json
 from multipaxos.client import AuthenticationError, ClientError, NotReachableError, OtherServerError
 from multipaxos.client.discovery.chain_record import ChainRecord, encode_successor
+from multipaxos.health.alarms import has_quorum
+from multipaxos.health.statuses import mark_obsolete_chains
 
 SERVING: dict[str, Any] = {
     "chain": "9c61",

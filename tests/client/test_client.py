@@ -8,7 +8,6 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from multipaxos.chain.links import NOT_PROPOSED, Code
-from multipaxos.cli.cluster_access.alarms import is_error_from_running_server
 from multipaxos.client import (
     AuthenticationError,
     BadArgumentError,
@@ -25,6 +24,7 @@ from multipaxos.client import (
     Unknown,
     UnknownOutcomeError,
 )
+from multipaxos.health.alarms import is_error_from_running_server
 
 SERVER = ("server", 1)
 HELLO_REQUEST = b"*2\r\n$10\r\nMULTIPAXOS\r\n$5\r\nHELLO\r\n"

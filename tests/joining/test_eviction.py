@@ -1,6 +1,7 @@
 """Eviction and claims, through a proxy in virtual time."""
 
 import re
+from contextlib import nullcontext
 
 import hiredis
 import pytest
@@ -8,8 +9,9 @@ from harness.virtual.cluster import Cluster
 from harness.virtual.proxy import ProxyHarness
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.claims import CLAIM_SECONDS, ClaimedError, claim, renew_claim
+from multipaxos.joining.claims import CLAIM_SECONDS, Claim, ClaimedError
 from multipaxos.joining.eviction import Evictor
+from multipaxos.joining.proxy_connection import ProxyConnector
 
 
 class Cache:
@@ -36,6 +38,11 @@ class Cache:
             return [edit_info(replies[0])] if name == "INFO" else replies
 
         return pipeline
+
+    def claim(self, claim):
+        proxy = ProxyConnector.__new__(ProxyConnector)
+        proxy.connect = lambda: nullcontext(self.connect())
+        claim.renew(proxy)
 
     def evict(self, bytes_max, rounds=20, **options):
         """Return how many keys were reported as evicted."""
@@ -134,9 +141,10 @@ def test_nothing_is_evicted_if_another_replica_finds_the_oversized_value_first(c
 
 @pytest.mark.slow
 def test_eviction_pauses_until_the_last_renewal_of_a_claim_has_expired(cache):
-    claim(cache.connect(), 1)
+    claim = Claim(1)
+    cache.claim(claim)
     cache.cluster.run(100)
-    renew_claim(cache.connect(), 1)
+    cache.claim(claim)
     cache.cluster.run(CLAIM_SECONDS - 1)
 
     with pytest.raises(ClaimedError, match=r"process \d+ on .* a database of its own"):
@@ -147,7 +155,7 @@ def test_eviction_pauses_until_the_last_renewal_of_a_claim_has_expired(cache):
 
 
 def test_a_claim_on_another_database_does_not_pause_eviction(cache):
-    claim(cache.connect(), 2)
+    cache.claim(Claim(2))
 
     assert cache.evict(1) == 1000
 
@@ -159,7 +167,7 @@ def test_a_claim_stops_a_round_that_has_begun(cache, monkeypatch, limit):
     monkeypatch.setattr("multipaxos.joining.eviction.STRING_BYTES_MAX", 1000)
 
     with pytest.raises(ClaimedError):
-        cache.evict(50_000, edit_info=with_limit(limit), MULTI=lambda: claim(cache.connect(), 1))
+        cache.evict(50_000, edit_info=with_limit(limit), MULTI=lambda: cache.claim(Claim(1)))
 
     assert cache.ask("DBSIZE") == 1000
 
@@ -169,7 +177,7 @@ def test_claims_and_eviction_work_beyond_the_quota(cache):
     cache.ask("MULTIPAXOS", "RULES", "SET", 0, "quota_mib", 1)
     assert cache.ask("SET", "more", "x").startswith("-OOM")
 
-    claim(cache.connect(), 2)
+    cache.claim(Claim(2))
 
     assert cache.connect()(("DBSIZE",)) == [1]
     assert cache.evict(200_000) == 1
@@ -179,10 +187,10 @@ def test_a_process_with_a_longer_name_renews_a_claim_without_needing_space(cache
     def used_bytes():
         return re.search(r"database_0_bytes:(\d+)", cache.ask("INFO", "multipaxos"))[1]
 
-    claim(cache.connect(), 2)
+    cache.claim(Claim(2))
     before = used_bytes()
 
     monkeypatch.setattr("socket.gethostname", lambda: "long" * 60)
-    claim(cache.connect(), 2)
+    cache.claim(Claim(2))
 
     assert used_bytes() == before

@@ -5,8 +5,8 @@ import json
 import pytest
 from harness.virtual.cluster import Cluster
 
-from multipaxos.cli.cluster_access.alarms import LOST_MAJORITY_ADVICE, lost_majority_advice
 from multipaxos.cli.recover import choose_survivor
+from multipaxos.health.alarms import LOST_MAJORITY_ADVICE, lost_majority_advice
 
 
 def status_advice(cluster: Cluster) -> str:

@@ -17,7 +17,7 @@ from harness.virtual.cluster import UIDS, Cluster
 
 from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.settings import Settings
-from multipaxos.cli.cluster_access.alarms import alarm_lines
+from multipaxos.cli.status import alarm_lines
 from multipaxos.client.member_list import parse_member_list
 from multipaxos.embedding.supervisor import EmbeddedSupervisor
 from multipaxos.front_end.requests.interface import STALLED

@@ -9,19 +9,10 @@ from typing import Any, BinaryIO
 
 import click
 
-from multipaxos.cli.cluster_access.alarms import format_names, lost_majority_advice, quorum_health
 from multipaxos.cli.cluster_access.failures import NoResultError, to_cli_error
 from multipaxos.cli.cluster_access.printing import print_result
-from multipaxos.cli.cluster_access.statuses import (
-    StatusResponses,
-    fetch_cluster_status,
-    fetch_member_statuses,
-    fetch_target_statuses,
-    successful_statuses,
-)
 from multipaxos.cli.cluster_access.targets import (
     ClientCommand,
-    TargetServer,
     TargetServers,
     client_options,
 )
@@ -29,6 +20,15 @@ from multipaxos.cli.framework.atomic_files import write_atomically
 from multipaxos.cli.framework.parameters import FILE
 from multipaxos.client import Client, ClientError
 from multipaxos.client.protocol.error_messages import ErrorKind, classify_error
+from multipaxos.health.alarms import format_names, lost_majority_advice, quorum_health
+from multipaxos.health.statuses import (
+    StatusResponses,
+    fetch_cluster_status,
+    fetch_member_statuses,
+    fetch_target_statuses,
+    successful_statuses,
+)
+from multipaxos.health.targets import TargetServer
 from multipaxos.runtime.storage.backup_file import (
     OPTIONAL_FIELDS,
     POSSIBLY_BEHIND,

@@ -5,17 +5,16 @@ from collections.abc import Mapping
 
 import click
 
-from multipaxos.cli.cluster_access.failures import to_cli_error
+from multipaxos.cli.cluster_access.failures import require_an_answer, to_cli_error
 from multipaxos.cli.cluster_access.printing import print_result
-from multipaxos.cli.cluster_access.statuses import (
-    StatusResponses,
-    fetch_member_statuses,
-    require_an_answer,
-    successful_statuses,
-)
 from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.client import ClientError
+from multipaxos.health.statuses import (
+    StatusResponses,
+    fetch_member_statuses,
+    successful_statuses,
+)
 from multipaxos.trace import printable
 
 POLL_SECONDS = 0.05

@@ -6,7 +6,6 @@ from pathlib import Path
 import click
 
 from multipaxos.cli.cluster_access.connections import client_config, login_options
-from multipaxos.cli.cluster_access.statuses import fetch_member_statuses, successful_statuses
 from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.deployment.folder import distribution_advice
 from multipaxos.cli.framework.atomic_files import write_secret
@@ -21,6 +20,7 @@ from multipaxos.configuration.cluster_key import (
     read_retired,
 )
 from multipaxos.configuration.config import Config
+from multipaxos.health.statuses import fetch_member_statuses, successful_statuses
 
 
 @click.command()

@@ -16,7 +16,6 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemaining
 from multipaxos.cli.framework.entry_point import (
     BadInputError,
     CliFailureError,
-    as_sentence,
     config_errors_as_bad_input,
 )
 from multipaxos.cli.framework.parameters import F, FilePath, timeout_option
@@ -26,6 +25,7 @@ from multipaxos.client.transport.blocking_backend import Connect
 from multipaxos.client.transport.tls import ReloadingTlsConnector
 from multipaxos.configuration.password import read_password
 from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.errors import as_sentence
 from multipaxos.front_end.commands.unsupported import VALKEY_ADVICE
 from multipaxos.migration.compatibility import Severity
 from multipaxos.migration.passes import Migration, Totals

@@ -7,11 +7,11 @@ import click
 from multipaxos.cli.framework.entry_point import (
     BadInputError,
     CliFailureError,
-    as_sentence,
     config_errors_as_bad_input,
 )
 from multipaxos.cli.framework.parameters import timeout_option
 from multipaxos.configuration.address import ConfigError
+from multipaxos.errors import as_sentence
 from multipaxos.joining.readiness import check_ready
 from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, read_settings
 from multipaxos.trace import printable

@@ -10,25 +10,28 @@ import click
 from composable_paxos import LOWEST, ProposalID
 from multipaxos.chain.links import Code
 from multipaxos.chain.successor_chains import SuccessorChain
-from multipaxos.cli.cluster_access.alarms import format_names
-from multipaxos.cli.cluster_access.failures import add_cluster_options, to_cli_error
+from multipaxos.cli.cluster_access.failures import (
+    add_cluster_options,
+    require_an_answer,
+    to_cli_error,
+)
 from multipaxos.cli.cluster_access.liveness_probes import accepts_connections
 from multipaxos.cli.cluster_access.printing import print_result
-from multipaxos.cli.cluster_access.statuses import (
-    StatusResponses,
-    fetch_cluster_status,
-    fetch_target_statuses,
-    has_vote,
-    require_an_answer,
-    successful_statuses,
-    voters_and_quorums,
-)
 from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.framework.entry_point import EXIT_NOT_DONE, BadInputError, CliFailureError
 from multipaxos.client import ClientError, OtherServerError, RefusedError
 from multipaxos.client.protocol.error_messages import with_phase_fields
 from multipaxos.configuration.address import ConfigError, address_or_none
 from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
+from multipaxos.health.alarms import format_names
+from multipaxos.health.statuses import (
+    StatusResponses,
+    fetch_cluster_status,
+    fetch_target_statuses,
+    has_vote,
+    successful_statuses,
+    voters_and_quorums,
+)
 from multipaxos.runtime.node.quorum_loss import describe_live_quorum
 from multipaxos.trace.unplain import parse_proposal
 

@@ -12,7 +12,6 @@ from multipaxos.chain.successor_chains import origin_of
 from multipaxos.cli.backup import STDIO_PATH, describe_backup
 from multipaxos.cli.cluster_access.connections import client_config, login_options
 from multipaxos.cli.cluster_access.liveness_probes import possibly_active_peers
-from multipaxos.cli.cluster_access.statuses import fetch_target_statuses, successful_statuses
 from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.framework.atomic_files import write_atomically
 from multipaxos.cli.framework.entry_point import BadInputError, as_bad_input
@@ -31,6 +30,7 @@ from multipaxos.configuration.config import Config
 from multipaxos.configuration.former_servers import UNKNOWN_ORIGIN, read_former_servers
 from multipaxos.configuration.user_editions import edition_of
 from multipaxos.configuration.users import read_text_and_users
+from multipaxos.health.statuses import fetch_target_statuses, successful_statuses
 from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
 from multipaxos.runtime.operations.restore import (
     COPY_SUFFIX,

@@ -3,11 +3,11 @@
 import click
 
 from multipaxos.cli.cluster_access.printing import print_result
-from multipaxos.cli.cluster_access.statuses import fetch_member_statuses, successful_statuses
 from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.output import table_lines
 from multipaxos.cli.members import force_option, run_admin_request
+from multipaxos.health.statuses import fetch_member_statuses, successful_statuses
 from multipaxos.trace import printable
 
 DIGITS_MAX = 9

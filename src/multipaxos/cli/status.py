@@ -39,8 +39,15 @@ from typing import Any
 import click
 from rich.text import Text
 
-from multipaxos.cli.cluster_access.alarms import (
-    alarm_lines,
+from multipaxos.cli.cluster_access.failures import add_cluster_options
+from multipaxos.cli.cluster_access.targets import TargetServers, cluster_options
+from multipaxos.cli.cluster_access.valkey_status import add_valkey_details, describe_valkey
+from multipaxos.cli.framework.entry_point import EXIT_FAILED, EXIT_NOT_DONE
+from multipaxos.cli.framework.output import COLUMN_GAP, open_console, table
+from multipaxos.cli.framework.parameters import timeout_option
+from multipaxos.client import ClientError, OtherServerError
+from multipaxos.health.alarms import (
+    alarm_sentences,
     cluster_alarms,
     describe_by_value,
     describe_split_brain,
@@ -50,29 +57,23 @@ from multipaxos.cli.cluster_access.alarms import (
     lost_majority_advice,
     peers_in_contact_with,
     quorum_health,
-    wrap_lines,
+    warning_sentences,
 )
-from multipaxos.cli.cluster_access.failures import add_cluster_options
-from multipaxos.cli.cluster_access.statuses import (
+from multipaxos.health.statuses import (
     StatusResponses,
     fetch_cluster_status,
     fetch_target_statuses,
+    format_size,
     newest_status,
     release_of,
     successful_statuses,
 )
-from multipaxos.cli.cluster_access.targets import TargetServers, cluster_options
-from multipaxos.cli.cluster_access.valkey_status import add_valkey_details, describe_valkey
-from multipaxos.cli.framework.entry_point import EXIT_FAILED, EXIT_NOT_DONE
-from multipaxos.cli.framework.output import COLUMN_GAP, open_console, table
-from multipaxos.cli.framework.parameters import timeout_option
-from multipaxos.client import ClientError, OtherServerError
-from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.register import Register
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, SERVING_STYLE, WAITING_STYLE, uid_style
 
 COLUMNS = ("server", "state", "link", "value", "master", "lease", "promised", "accepted")
+WIDTH_MIN = 20
 VALUE_WIDTH_MIN = 10
 """If the value's column would be narrower than this, paragraphs replace the table."""
 
@@ -153,6 +154,20 @@ def format_statuses(responses: StatusResponses, width: int) -> list[Text]:
     return [*lines, *upgrade, *sizes, *_valkey_lines(responses), *alarm_lines(responses, width)]
 
 
+def alarm_lines(responses: StatusResponses, width: int) -> Iterator[Text]:
+    """Yield all alarms and warnings, wrapped to *width*."""
+    for sentence in alarm_sentences(responses):
+        yield from wrap_lines(sentence, ERROR_STYLE, width)
+    for sentence in warning_sentences(responses):
+        yield from wrap_lines(sentence, WAITING_STYLE, width)
+
+
+def wrap_lines(message: str, style: str, width: int) -> Iterator[Text]:
+    """Yield *message* in lines of at most *width* columns."""
+    for line in textwrap.wrap(message, max(WIDTH_MIN, width)):
+        yield Text(line, style=style)
+
+
 def _database_sizes(responses: StatusResponses) -> str:
     statuses = successful_statuses(responses).values()
     with_sizes = [response for response in statuses if "database_bytes" in response]
@@ -161,13 +176,6 @@ def _database_sizes(responses: StatusResponses) -> str:
     sizes = newest_status(with_sizes)["database_bytes"]
     phrases = [f"database {number} has {format_size(size)}" for number, size in sizes.items()]
     return f"Size: {', '.join(phrases)}." if phrases else ""
-
-
-def format_size(size_bytes: int) -> str:
-    """Format a size in bytes or MiB."""
-    if size_bytes < MIB:
-        return f"{size_bytes:,} bytes"
-    return f"{size_bytes / MIB:,.1f} MiB"
 
 
 def _valkey_lines(responses: StatusResponses) -> Iterator[Text]:
@@ -264,7 +272,7 @@ def _paragraphs(responses: StatusResponses, width: int) -> Iterator[Text]:
         head = Text.assemble(_name(uid), COLUMN_GAP)
         if isinstance(answer, ClientError):
             why, style = _describe_missing_status(uid, answer, responses)
-            wrapped_lines = textwrap.wrap(why, max(20, width - len(indent)))
+            wrapped_lines = textwrap.wrap(why, max(WIDTH_MIN, width - len(indent)))
             yield Text.assemble(head, (wrapped_lines[0], style))
             yield from (Text(indent + line, style=style) for line in wrapped_lines[1:])
             continue

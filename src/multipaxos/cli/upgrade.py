@@ -10,20 +10,23 @@ from typing import Any
 
 import click
 
-from multipaxos.cli.cluster_access.alarms import format_names
-from multipaxos.cli.cluster_access.failures import NoResultError, add_cluster_options
-from multipaxos.cli.cluster_access.printing import print_result
-from multipaxos.cli.cluster_access.statuses import (
-    StatusResponses,
-    fetch_member_statuses,
-    newest_status,
+from multipaxos.cli.cluster_access.failures import (
+    NoResultError,
+    add_cluster_options,
     require_an_answer,
-    successful_statuses,
 )
+from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.members import run_admin_request
 from multipaxos.cli.status import describe_releases, describe_unfinished_upgrade
 from multipaxos.client.member_list import NO_MEMBERS_MESSAGE
+from multipaxos.health.alarms import format_names
+from multipaxos.health.statuses import (
+    StatusResponses,
+    fetch_member_statuses,
+    newest_status,
+    successful_statuses,
+)
 
 
 @click.command()

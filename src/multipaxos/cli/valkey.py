@@ -17,7 +17,7 @@ import click
 from multipaxos.cli.cluster_access.connections import login_option_values
 from multipaxos.cli.cluster_access.join_variables import uses_join_variables
 from multipaxos.cli.cluster_access.targets import TargetServers, cluster_options, read_targets
-from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError, as_sentence
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.cli.framework.parameters import (
     FilePath,
     ParsedType,
@@ -34,6 +34,7 @@ from multipaxos.client.servers import format_endpoint
 from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.server_defaults import LOG_FORMATS
 from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.errors import as_sentence
 
 if TYPE_CHECKING:
     from multipaxos.valkey.child_process import LaunchOptions

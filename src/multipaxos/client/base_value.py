@@ -47,8 +47,6 @@ class BaseValue:
     _coalescer_type: ClassVar[type[CallCoalescer[Any]]]
     _make_pool: Callable[[], SessionPool] | None = None
     """Set by ``multipaxos.join``, which embeds a server: returns a pool with new connections."""
-    _joins_at_first_use = False
-    """True for Django's store, which must not be used merely because a module is imported."""
 
     def __init__(self, lanes: SessionPool, *, timeout_seconds: float) -> None:
         """

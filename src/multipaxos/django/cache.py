@@ -9,13 +9,13 @@ import logging
 import pickle
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
+from math import ceil
 from typing import Any
 from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
-from multipaxos.client.calls import to_ttl_ms
 from multipaxos.django import options
 from multipaxos.django.cache_eviction import PREFIX, delete_all, delete_keys
 from multipaxos.django.cache_requests import (
@@ -195,7 +195,7 @@ class Cache(BaseCache):
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         if seconds is None or float(seconds) > EXPIRY_SECONDS_MAX:
             return ()
-        return ("PX", to_ttl_ms(float(seconds))) if float(seconds) > 0 else None
+        return ("PX", str(ceil(1000 * float(seconds)))) if float(seconds) > 0 else None
 
 
 def _encode(value: Any) -> bytes:

@@ -7,10 +7,10 @@ The writers evict, so a cache at rest costs nothing, and writers cannot outrun e
 from functools import partial
 from random import SystemRandom
 
-from multipaxos.client.base_value import TIMEOUT_SECONDS
-from multipaxos.client.transport.backend import run_blocking
-from multipaxos.client.value import Value
+from multipaxos.client import Value
 from multipaxos.django import options
+from multipaxos.django.stores import TIMEOUT_SECONDS
+from multipaxos.joining.clients import database_bytes
 from multipaxos.joining.eviction import KEYS_PER_ROUND_MAX, CacheUsage, choose_victims
 
 PREFIX = b"django-cache/"
@@ -36,7 +36,7 @@ def evict(store: Value) -> int:
     bytes_max = options.cache_bytes_max()
     evicted_count = 0
     for _ in range(ROUNDS_MAX):
-        size = _database_bytes(store)
+        size = database_bytes(store, options.databases()["cache"])
         if size <= bytes_max:
             break
         count = CacheUsage(size, store.size()).victim_count(bytes_max)
@@ -44,12 +44,6 @@ def evict(store: Value) -> int:
         if victims:
             evicted_count += call("DEL", *victims)
     return evicted_count
-
-
-def _database_bytes(store: Value) -> int:
-    # Ask the server that has just answered a write. Any other server may be far behind.
-    status = run_blocking(store._query_status(avoids_routing=False))  # noqa: SLF001
-    return int(status.get("database_bytes", {}).get(str(options.databases()["cache"]), 0))
 
 
 def delete_all(store: Value, prefix: bytes) -> None:

@@ -5,13 +5,13 @@ from collections.abc import Iterator
 from math import inf
 from typing import Any, TypeAlias
 
-from multipaxos.client.base_value import TIMEOUT_SECONDS
-from multipaxos.client.errors import ClientError, CommandError, RefusedError
+from multipaxos import Failure
+from multipaxos.client import ClientError, CommandError, RefusedError
 from multipaxos.django.cache_eviction import PREFIX, evict, is_check_due
 from multipaxos.django.circuit_breaker import breaker
-from multipaxos.machines.keyspace.quota import ENTRY_BYTES
-from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
-from multipaxos.machines.state_machine import Failure
+from multipaxos.django.stores import TIMEOUT_SECONDS
+from multipaxos.joining.clients import only_if_exists
+from multipaxos.joining.eviction import charged_bytes
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 
@@ -58,7 +58,7 @@ def try_to_write(writes: list[Write]) -> bool:
 def _write_or_get_refusal(writes: list[Write]) -> str:
     """Return why the cluster, which may be full, refuses the *writes*; empty if it takes them."""
     timeout_seconds = None
-    if (size := sum(map(_size_of, writes))) > BYTES_PER_REQUEST:
+    if (size := sum(map(charged_bytes, writes))) > BYTES_PER_REQUEST:
         # A large write needs longer, so a small write finds out whether there is an outage.
         breaker.store.delete(PREFIX)
         timeout_seconds = TIMEOUT_SECONDS + size / SLOWEST_BYTES_PER_SECOND
@@ -80,8 +80,7 @@ def call(*command: Any) -> Any:
 
 def call_if_exists(*command: Any) -> Any:
     """Return the result or Failure of *command*, or None if its key is missing."""
-    exists = expect_result(("EXISTS", command[1]), 1)
-    results = call(*pack_conditional_transaction([exists], [command]))
+    results = call(*only_if_exists(*command))
     return None if results is None else results[0]
 
 
@@ -91,7 +90,7 @@ def batches(writes: list[Write]) -> Iterator[list[Write]]:
     batch_bytes = 0
     for write in writes:
         batch.append(write)
-        batch_bytes += _size_of(write)
+        batch_bytes += charged_bytes(write)
         if len(batch) == KEYS_PER_REQUEST or batch_bytes >= BYTES_PER_REQUEST:
             yield batch
             batch = []
@@ -100,13 +99,9 @@ def batches(writes: list[Write]) -> Iterator[list[Write]]:
         yield batch
 
 
-def _size_of(write: Write) -> int:
-    return ENTRY_BYTES + sum(map(len, write))
-
-
 def sometimes_evict(writes: list[Write]) -> None:
     """Check the cache's size, with a probability that grows with the size of *writes*."""
-    if breaker.is_open or not is_check_due(sum(map(_size_of, writes))):
+    if breaker.is_open or not is_check_due(sum(map(charged_bytes, writes))):
         return
     try:
         evicted_count = evict(breaker.store)

@@ -13,12 +13,9 @@ import time
 from collections.abc import Collection
 from contextlib import suppress
 
-from multipaxos.client.base_value import TIMEOUT_SECONDS
-from multipaxos.client.errors import ClientError, NotReachableError
-from multipaxos.client.value import Value
-from multipaxos.django import options
+from multipaxos.client import ClientError, NotReachableError, Value
 from multipaxos.django.cache_eviction import PREFIX, delete_all, delete_keys
-from multipaxos.django.stores import LazyStore, open_database
+from multipaxos.django.stores import TIMEOUT_SECONDS, AppStore, open_part
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.threads import start_daemon
 
@@ -65,9 +62,7 @@ class CircuitBreaker:
     """One for each process, because Django makes a cache object for each thread or request."""
 
     def __init__(self) -> None:
-        self.store: Value = LazyStore(
-            lambda: open_database(options.databases()["cache"]), MISS_AFTER_SECONDS
-        )
+        self.store: Value = AppStore(lambda: open_part("cache"), MISS_AFTER_SECONDS)
         """The cache's database. By default, its calls time out quickly."""
         self._outages: dict[int, _Outage] = {}
         """The current outage, by process id. A forked child leaves its parent's outage alone."""

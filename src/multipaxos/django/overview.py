@@ -2,57 +2,33 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import closing
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from typing_extensions import override
-
-from multipaxos.cli.cluster_access.alarms import alarm_lines
-from multipaxos.cli.cluster_access.statuses import (
+from multipaxos.client import ClientError
+from multipaxos.django import jobs, options
+from multipaxos.django.stores import join_now, store
+from multipaxos.health.alarms import alarm_sentences, warning_sentences
+from multipaxos.health.statuses import (
     StatusResponses,
-    fetch_cluster_status,
+    bytes_max,
+    format_size,
     newest_status,
     successful_statuses,
 )
-from multipaxos.cli.cluster_access.targets import TargetServer, TargetServers
-from multipaxos.cli.schedules import ScheduleStatus, read_schedules
-from multipaxos.cli.status import format_size
-from multipaxos.client import Client, ClientError
-from multipaxos.configuration.config import Config
-from multipaxos.django import jobs, options
-from multipaxos.django.stores import join_now, open_database
-from multipaxos.joining.directory import CONFIG_FILE
-from multipaxos.joining.generated_files import client_credentials
-from multipaxos.joining.settings import CLUSTER_NAME
-from multipaxos.joining.tls import SharedSecretTlsConnector
-from multipaxos.machines.keyspace.quota import MIB
+from multipaxos.joining.clients import open_database
+from multipaxos.joining.cluster_status import fetch_statuses
+from multipaxos.recipes.scheduling.status import ScheduleStatus, read_schedules
 from multipaxos.system.clock import wall_milliseconds
 
 STATUS_SECONDS = 1.5
 SCHEDULES_SECONDS = 3.0
-UNWRAPPED_WIDTH = 10**6
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _JoinedServers(TargetServers):
-    """The servers as ``multipaxos status`` asks them, but with this process's secret."""
-
-    @override
-    def client(self, *servers: TargetServer) -> Client:
-        settings = join_now()
-        tls = SharedSecretTlsConnector(settings, *client_credentials(settings))
-        endpoints = [server.endpoint for server in servers or self.servers.values()]
-        return Client(endpoints, identities=self.identities, connect=tls.open_socket)
 
 
 def read_overview() -> dict[str, Any]:
     """Return the context of the page's template."""
-    settings = join_now()
-    servers = {entry.uid: entry.server for entry in settings.entries}
-    config = Config(cluster=CLUSTER_NAME, servers=servers, path=settings.directory / CONFIG_FILE)
-    _, responses = fetch_cluster_status(_JoinedServers.from_config(config, STATUS_SECONDS))
-    alarms = [line.plain for line in alarm_lines(responses, UNWRAPPED_WIDTH)]
+    responses = fetch_statuses(join_now(), STATUS_SECONDS)
+    alarms = [*alarm_sentences(responses), *warning_sentences(responses)]
     if not successful_statuses(responses):
         alarms.append("No server answers.")
     return {
@@ -87,9 +63,7 @@ def _size_rows(responses: StatusResponses) -> Iterator[tuple[str, int, float | N
     if not statuses:
         return
     newest = newest_status(statuses)
-    limits = [status.get("memory_for_state_bytes") for status in statuses]
-    limits.append(newest["rules"].get("quota_mib", 0) * MIB)
-    yield "All data", newest["quota_used_bytes"], min(filter(None, limits), default=None)
+    yield "All data", newest["quota_used_bytes"], bytes_max(statuses)
     sizes = {int(number): size for number, size in newest.get("database_bytes", {}).items()}
     parts = {0: "dicts, locks and schedules"} | options.occupied_databases()
     for number in sorted(parts | sizes):
@@ -101,8 +75,8 @@ def _size_rows(responses: StatusResponses) -> Iterator[tuple[str, int, float | N
 def _schedule_rows() -> list[dict[str, Any]]:
     keys = jobs.declared_keys()
     try:
-        with closing(open_database(0, SCHEDULES_SECONDS)) as store:
-            statuses = [*read_schedules(store, keys, now=wall_milliseconds() / 1000)]
+        with closing(open_database(store, 0, SCHEDULES_SECONDS)) as quick_store:
+            statuses = [*read_schedules(quick_store, keys, now=wall_milliseconds() / 1000)]
     except ClientError:
         return [_problem_row(key, "unknown: the cluster does not answer") for key in keys]
     rows = {status.key: _schedule_row(status) for status in statuses}

@@ -14,10 +14,9 @@ from typing import Any
 
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 
-from multipaxos.client.errors import ClientError, NotReachableError
-from multipaxos.django import options
+from multipaxos.client import ClientError, NotReachableError
 from multipaxos.django.session_claim import session_claim
-from multipaxos.django.stores import LazyStore, open_database
+from multipaxos.django.stores import AppStore, open_part
 from multipaxos.system.clock import boot_seconds
 
 PREFIX = "django-session/"
@@ -26,7 +25,7 @@ KEY_LENGTH_MAX = 255
 RETRY_AFTER_SECONDS = 2.0
 """An error page may read the session many times, and must not wait for the cluster each time."""
 
-_store = LazyStore(lambda: open_database(options.databases()["sessions"]))
+_store = AppStore(lambda: open_part("sessions"))
 
 
 class SessionStore(SessionBase):

@@ -1,110 +1,60 @@
-"""Stores that call ``join`` at their first use."""
-# ruff: noqa: SLF001 - a lazy store stands in for the private parts of a real store
-
-import os
-import threading
-from collections.abc import Callable
-from contextlib import suppress
-from typing import Any
+"""The app's stores, which join the cluster at their first use."""
 
 from django.core.exceptions import ImproperlyConfigured
+from typing_extensions import override
 
-from multipaxos.client.base_value import TIMEOUT_SECONDS
-from multipaxos.client.errors import BadArgumentError, ClientError
-from multipaxos.client.value import Value
+from multipaxos.client import BadArgumentError, Value
 from multipaxos.django import isolation, options
-from multipaxos.joining import isolated_cluster
-from multipaxos.joining import settings as join_settings
 from multipaxos.joining.api import join, supervisor_of
+from multipaxos.joining.clients import LazyStore, await_lone_server, open_database
 from multipaxos.joining.settings import JoinSettings, is_isolated
 
-SERVER_START_SECONDS_MAX = 30.0
-
-_join_locks: dict[int, threading.RLock] = {}
-"""A lock for each process, because the parent's lock may have been held at a fork."""
+TIMEOUT_SECONDS = 5.0
+"""How long a call waits for the cluster, unless it may miss instead."""
 
 
-def _from_joined_store(name: str) -> Any:
-    return property(lambda lazy_store: getattr(lazy_store._join(), name))
+class AppStore(LazyStore):
+    """A lazy store that tests cannot use on real data. Its use may raise ImproperlyConfigured."""
+
+    @override
+    def open(self) -> Value:
+        isolation.refuse_tests_on_real_data()
+        return super().open()
 
 
-class LazyStore(Value):
-    """
-    A store that gets its connections from *open_store*, when it first needs them.
-
-    It is a real ``Value``, so dicts, recipes and atomic functions can be built on it at import.
-    """
-
-    _joins_at_first_use = True
-    _awaits_server = True
-    _pool = _from_joined_store("_pool")
-    _unrouted_pool = _from_joined_store("_unrouted_pool")
-    _coalescer = _from_joined_store("_coalescer")
-    _servers_clock = _from_joined_store("_servers_clock")
-
-    def __init__(
-        self, open_store: Callable[[], Value], timeout_seconds: float = TIMEOUT_SECONDS
-    ) -> None:
-        self._timeout_seconds = timeout_seconds
-        self._open_store = open_store
-        self._stores: dict[str, Value] = {}
-        """The store of each cluster. A parallel test worker leaves its parent's cluster."""
-
-    @property  # type: ignore[explicit-override]
-    def timeout_seconds(self) -> float:
-        """How long a call waits. A test waits longer, because many servers may start at once."""
-        # Callers compute their deadlines from this, and joining must not use up that time.
-        self._join()
-        return isolated_cluster.TIMEOUT_SECONDS if is_isolated() else self._timeout_seconds
-
-    @timeout_seconds.setter
-    def timeout_seconds(self, seconds: float) -> None:
-        self._timeout_seconds = seconds
+class _ProjectStore(AppStore):
+    def __init__(self) -> None:
+        super().__init__(self._join)
+        self._awaits_server = True
 
     def _join(self) -> Value:
-        """Return the real store. Raises ImproperlyConfigured."""
-        isolation.refuse_tests_on_real_data()
-        if joined := self._stores.get(join_settings.isolated_port_and_directory):
-            return joined
-        with _join_locks.setdefault(os.getpid(), threading.RLock()):
-            options.require_app()
-            isolation.isolate_if_test_program()
-            cluster = join_settings.isolated_port_and_directory
-            if cluster not in self._stores:
-                self._stores[cluster] = self._open_store()
-            return self._stores[cluster]
+        options.require_app()
+        isolation.isolate_if_test_program()
+        try:
+            joined = join()
+        except BadArgumentError as error:
+            message = str(error).replace("pass peers, or ", "")
+            raise ImproperlyConfigured(f"multipaxos cannot join its cluster: {message}") from None
+        if self._awaits_server or is_isolated():
+            # Otherwise the first call of a test, or of a command on a laptop, could time out.
+            await_lone_server(joined)
+        return joined
+
+    def _join_without_waiting(self) -> Value:
+        self._awaits_server = False
+        return self.open()
 
 
-def _join_cluster() -> Value:
-    try:
-        joined = join()
-    except BadArgumentError as error:
-        message = str(error).replace("pass peers, or ", "")
-        raise ImproperlyConfigured(f"multipaxos cannot join its cluster: {message}") from None
-    settings = supervisor_of(joined).settings
-    is_only_voter = settings.is_local_only or settings.entries == (settings.me,)
-    if is_only_voter and store._awaits_server and not settings.is_server_disabled:
-        # Otherwise the first call of a test, or of a command on a laptop, could time out.
-        with suppress(ClientError):
-            joined.exists("", timeout_seconds=SERVER_START_SECONDS_MAX)
-    return joined
-
-
-def open_database(database: int, timeout_seconds: float = TIMEOUT_SECONDS) -> Value:
-    """Return a store with its own connections to *database*."""
-    make_pool = store._join()._make_pool
-    assert make_pool is not None, "join sets it"
-    pool = make_pool()
-    pool.database = database
-    pool.servers.explain_outage = store._pool.servers.explain_outage
-    return Value(pool, timeout_seconds=timeout_seconds)
+store = _ProjectStore()
+"""The project's store, for dicts, atomic functions and recipes. It joins at its first use."""
 
 
 def join_now() -> JoinSettings:
     """Join unless this process has joined, and return the settings. It does not wait."""
-    store._awaits_server = is_isolated()
-    return supervisor_of(store).settings
+    return supervisor_of(store._join_without_waiting()).settings  # noqa: SLF001 - not for users
 
 
-store = LazyStore(_join_cluster)
-"""The project's store, for dicts, atomic functions and recipes. It joins at its first use."""
+def open_part(part: str, timeout_seconds: float = TIMEOUT_SECONDS) -> Value:
+    """Return a store with its own connections to the database of *part*, such as "cache"."""
+    joined = store.open()
+    return open_database(joined, options.databases()[part], timeout_seconds)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
+from multipaxos.client.deferred_value import DeferredValue
 from multipaxos.client.errors import BadArgumentError
 from multipaxos.client.servers import check_timeout
 from multipaxos.client.sessions.master_route import MasterRoute
@@ -141,7 +142,8 @@ def redis_url(
 
 def supervisor_of(store: object) -> Supervisor:
     """Return the supervisor of a *store* from ``join``. Raises BadArgumentError."""
-    getattr(store, "_pool", None)  # Django's store joins only now.
+    if isinstance(store, DeferredValue):
+        store = store.open()
     for supervisor in [*supervisors.values()]:  # Copied, because another thread may call join.
         if supervisor.owns_store(store):
             return supervisor
@@ -183,7 +185,7 @@ def _join(
     with _convert_to_bad_argument_error():
         check_uwsgi()
         settings = load_settings()
-        pool = _build_pool(make_backend, settings)
+        pool = build_pool(make_backend, settings)
         directory = settings.directory.resolve()
         supervisor = supervisors.get(directory)
         if supervisor is None:
@@ -192,13 +194,14 @@ def _join(
         supervisor.register_pool(settings, pool)
     pool.servers.explain_outage = supervisor.explain_outage
     store = store_type(pool, timeout_seconds=seconds)
-    store._make_pool = partial(_build_pool, make_backend, settings)  # noqa: SLF001 - only join sets it
+    store._make_pool = partial(build_pool, make_backend, settings)  # noqa: SLF001 - only join sets it
     return store
 
 
-def _build_pool(
+def build_pool(
     make_backend: Callable[[TlsConnector], IOBackend], settings: JoinSettings
 ) -> SessionPool:
+    """Return new connections to the cluster, none of which is open yet."""
     servers = build_server_list(settings)
     tls = SharedSecretTlsConnector(settings, *client_credentials(settings))
     return SessionPool(

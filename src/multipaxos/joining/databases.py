@@ -5,18 +5,15 @@ The thread of a cache evicts keys. The thread of any other database keeps a clai
 """
 
 import time
-from abc import ABC, abstractmethod
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from math import inf
 from pathlib import Path
 from random import Random
 
-import hiredis
-from typing_extensions import override
-
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.claims import RENEWAL_SECONDS, ClaimedError, claim, renew_claim
+from multipaxos.joining.claims import Claim, ClaimedError
 from multipaxos.joining.directory import CACHE_LOCK_FILE, ByteLocks
 from multipaxos.joining.eviction import Evictor
 from multipaxos.joining.proxy_connection import ProxyConnector
@@ -43,9 +40,9 @@ class UsedDatabases:
 
     def __init__(self) -> None:
         self.sizes_mib: dict[int, float | None] = {}
-        self._threads: dict[int, DatabaseThread] = {}
-        self._claimed_at: dict[int, float] = {}
-        """A forked child inherits these times, so a fork for each job costs no request."""
+        self._thread_tokens: dict[int, object] = {}
+        """Identifies the thread of each database. Any thread with another token exits."""
+        self._claims: dict[int, Claim] = {}
 
     def declare(self, database: int, cache_mib: float | None) -> None:
         """Record whether *database* is a cache. Raises ConfigError if an earlier call disagrees."""
@@ -58,90 +55,38 @@ class UsedDatabases:
 
     def start(self, settings: JoinSettings) -> None:
         """Start a thread for each database that has none."""
-        if settings.is_server_disabled:
+        if not settings.is_server_disabled:
+            for database, size_mib in self.sizes_mib.copy().items():
+                self._start_thread(settings, database, size_mib)
+
+    def _start_thread(self, settings: JoinSettings, database: int, size_mib: float | None) -> None:
+        token = object()
+        if self._thread_tokens.setdefault(database, token) is not token:
             return
-        for database, size_mib in self.sizes_mib.copy().items():
-            thread: DatabaseThread
-            if size_mib is not None:
-                thread = EvictionThread(settings, database, size_mib)
-            elif is_isolated():
-                continue  # A claim would appear in the middle of a test that expects no keys.
-            else:
-                thread = ClaimThread(settings, database, self._claimed_at)
-            if self._threads.setdefault(database, thread) is thread:
-                with suppress(RuntimeError):  # Python is exiting.
-                    start_daemon(thread.run)
+
+        def is_needed() -> bool:
+            return self._thread_tokens.get(database) is token
+
+        if size_mib is not None:
+            with suppress(RuntimeError):  # Python is exiting.
+                start_daemon(EvictionThread(settings, database, size_mib, is_needed).run)
+        elif not is_isolated():  # A claim would appear in a test that expects no keys.
+            claim = self._claims.setdefault(database, Claim(database))
+            claim.keep(ProxyConnector(settings), is_needed=is_needed)
 
     def restart(self, settings: JoinSettings) -> None:
         """Replace the threads, after a fork or a change of the *settings*."""
-        self._stop()
+        self._thread_tokens = {}
         self.start(settings)
 
     def clear(self) -> None:
         """Stop the threads, and forget the declarations."""
         self.sizes_mib = {}
-        self._claimed_at = {}
-        self._stop()
-
-    def _stop(self) -> None:
-        threads = self._threads
-        self._threads = {}
-        for thread in threads.values():
-            thread.is_stopped = True
+        self._claims = {}
+        self._thread_tokens = {}
 
 
-class DatabaseThread(ABC):
-    """The background work for *database*."""
-
-    def __init__(self, settings: JoinSettings, database: int) -> None:
-        self.is_stopped = False
-        self._database = database
-        self._proxy = ProxyConnector(settings)
-        self._sleep = gevent_safe_sleep_function()
-
-    @abstractmethod
-    def run(self) -> None:
-        """Work until *is_stopped* is set."""
-
-
-class ClaimThread(DatabaseThread):
-    """Keeps a claim on *database*, and records the time of each success in *claimed_at*."""
-
-    def __init__(self, settings: JoinSettings, database: int, claimed_at: dict[int, float]) -> None:
-        super().__init__(settings, database)
-        self._claimed_at = claimed_at
-        self._has_warned = False
-
-    @override
-    def run(self) -> None:
-        while not self.is_stopped:
-            if self._seconds_until_renewal() <= 0:
-                try:
-                    self._claim()
-                except (OSError, hiredis.HiredisError) as error:
-                    self._warn_if_refused(error)
-            self._sleep(max(RETRY_SECONDS, self._seconds_until_renewal()))
-
-    def _warn_if_refused(self, error: Exception) -> None:
-        """Warn of a full cluster. The supervisor and the proxy report an outage."""
-        if not self._has_warned and any(code in str(error) for code in ("OOM", "REFUSED")):
-            self._has_warned = True
-            log.warning("database %d is not yet protected from eviction: %s", self._database, error)
-
-    def _seconds_until_renewal(self) -> float:
-        return self._claimed_at.get(self._database, -inf) + RENEWAL_SECONDS - boot_seconds()
-
-    def _claim(self) -> None:
-        with self._proxy.connect() as pipeline:
-            if self._database in self._claimed_at:
-                renew_claim(pipeline, self._database)
-            else:
-                # Read nothing first, because a short program may exit after its first write.
-                claim(pipeline, self._database)
-        self._claimed_at[self._database] = boot_seconds()
-
-
-class EvictionThread(DatabaseThread):
+class EvictionThread:
     """
     Evicts from *database*, taking turns with the other processes of the replica.
 
@@ -149,8 +94,13 @@ class EvictionThread(DatabaseThread):
     frozen while it holds a lock blocks only one turn.
     """
 
-    def __init__(self, settings: JoinSettings, database: int, size_mib: float) -> None:
-        super().__init__(settings, database)
+    def __init__(
+        self, settings: JoinSettings, database: int, size_mib: float, is_needed: Callable[[], bool]
+    ) -> None:
+        self._is_needed = is_needed
+        self._database = database
+        self._proxy = ProxyConnector(settings)
+        self._sleep = gevent_safe_sleep_function()
         self._size_mib = size_mib
         self._lock_path = settings.directory / CACHE_LOCK_FILE.format(database=database)
         self._locks = _locks_on(self._lock_path)
@@ -162,9 +112,9 @@ class EvictionThread(DatabaseThread):
         self._unreported_keys = 0
         self._next_report_at = self._next_warning_at = -inf
 
-    @override
     def run(self) -> None:
-        while not self.is_stopped:
+        """Evict for as long as this thread is needed."""
+        while self._is_needed():
             try:
                 if not self._has_awaited_claims:
                     self._await_claims()
@@ -202,7 +152,7 @@ class EvictionThread(DatabaseThread):
 
     def _evict_during(self, turn: int) -> None:
         with self._proxy.connect() as pipeline:
-            while not self.is_stopped and _current_turn() == turn:
+            while self._is_needed() and _current_turn() == turn:
                 evicted_count = self._evictor.evict_some(pipeline)
                 self._failing_since = None
                 if evicted_count is None:

@@ -5,7 +5,7 @@ Eviction takes only ordinary commands. So the cluster knows nothing of caches, a
 with the last process that asks for it.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sized
 from heapq import nlargest
 from math import ceil
 from random import Random
@@ -53,6 +53,11 @@ class CacheUsage(NamedTuple):
         # Only half of the excess, because other processes evict at the same time.
         count = ceil(self.excess_keys(bytes_max) / 2 + EXTRA_EVICTION_FRACTION * self.key_count)
         return max(1, min(count, KEYS_PER_ROUND_MAX))
+
+
+def charged_bytes(write: Iterable[Sized]) -> int:
+    """Return about how much the quota charges for the key that the command *write* sets."""
+    return ENTRY_BYTES + sum(map(len, write))
 
 
 def choose_victims(

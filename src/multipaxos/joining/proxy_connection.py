@@ -41,6 +41,16 @@ class ProxyConnector:
             _send(connection, ("AUTH", self._password))
             yield partial(_send, connection)
 
+    def call(self, *command: Any) -> Any:
+        """Return the reply to *command*, over a new connection."""
+        with self.connect() as pipeline:
+            return pipeline(command)[0]
+
+    def transaction(self, _watched: object, /, *commands: Any) -> None:
+        """Run *commands* atomically, over a new connection."""
+        with self.connect() as pipeline:
+            pipeline(("MULTI",), *commands, ("EXEC",))
+
 
 def _send(connection: socket.socket, *commands: Sequence[str | bytes | int]) -> list[Any]:
     connection.sendall(b"".join(encode_resp(*command) for command in commands))

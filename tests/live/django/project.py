@@ -11,11 +11,14 @@ django.setup()
 from django.core.cache import cache, caches
 from multipaxos import ClientError, redis_url
 from multipaxos.django import circuit_breaker, sessions, store
-from multipaxos.django.stores import open_database
+from multipaxos.joining import clients
 
 raises = unittest.TestCase().assertRaisesRegex
 store.timeout_seconds = sessions._store.timeout_seconds = {WAIT_SECONDS_MAX}
 circuit_breaker.breaker.store.timeout_seconds = {WAIT_SECONDS_MAX}
+
+def open_database(number, seconds):
+    return clients.open_database(store, number, seconds)
 
 def wait_until(condition):
     while not condition():

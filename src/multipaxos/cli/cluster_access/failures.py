@@ -13,7 +13,6 @@ from multipaxos.cli.framework.entry_point import (
     EXIT_INTERRUPTED,
     EXIT_USAGE,
     CliFailureError,
-    as_sentence,
     config_errors_as_bad_input,
     error_as_json,
 )
@@ -28,6 +27,8 @@ from multipaxos.client import (
 )
 from multipaxos.client.protocol.error_messages import strip_quoted_arguments
 from multipaxos.configuration.advice import add_options_to_commands
+from multipaxos.errors import as_sentence
+from multipaxos.health.statuses import StatusResponses
 from multipaxos.trace import printable
 
 NOTHING_CHANGED = ", and nothing was changed"
@@ -132,3 +133,10 @@ def _password_advice(error: ClientError) -> str:
 
 def _printable_sentence(text: str) -> str:
     return as_sentence(printable(text).strip())
+
+
+def require_an_answer(responses: StatusResponses) -> None:
+    """If no server answered, fail the command with the first server's error."""
+    errors = [response for response in responses.values() if isinstance(response, ClientError)]
+    if len(errors) == len(responses):
+        raise to_cli_error(errors[0], is_read=True)

@@ -2,13 +2,13 @@
 
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import wraps
 from itertools import takewhile
 from pathlib import Path
-from typing import Any, NamedTuple, Self, cast
+from typing import Any, Self, cast
 
 import click
 from typing_extensions import override
@@ -31,12 +31,10 @@ from multipaxos.cli.framework.parameters import (
 from multipaxos.client import (
     Client,
     ClientError,
-    Endpoint,
     Identity,
     NotReachableError,
     Value,
 )
-from multipaxos.client.discovery.chain_record import ChainRecord
 from multipaxos.client.servers import format_endpoint
 from multipaxos.client.sessions.addresses import ParsedAddresses
 from multipaxos.client.sessions.pool_builder import build_pool
@@ -44,6 +42,7 @@ from multipaxos.client.transport.blocking_backend import BlockingBackend
 from multipaxos.client.value import connect_pool
 from multipaxos.configuration.address import parse_address
 from multipaxos.configuration.config import Config
+from multipaxos.health.targets import Targets, TargetServer
 from multipaxos.trace import printable
 
 TIMEOUT_SECONDS = 5.0
@@ -53,24 +52,10 @@ EXPLANATION_SECONDS_MAX = 1.0
 _NEGATIVE = re.compile(r"-([\d.]*|inf)")
 
 
-class TargetServer(NamedTuple):
-    """A server's address, and who should answer there; None accepts any server."""
-
-    endpoint: Endpoint
-    identity: Identity | None
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TargetServers:
-    """
-    The *servers* that a command contacts, by uid, or by address if the user gave an address.
+class TargetServers(Targets):
+    """The *servers* that a command tries, in this order, until *timeout_seconds* have passed."""
 
-    They are tried in this order until *timeout_seconds* have passed.
-    """
-
-    config: Config
-    servers: Mapping[str, TargetServer]
-    timeout_seconds: float
     as_json: bool = False
     database: int = 0
     is_explicit: bool = False
@@ -109,28 +94,13 @@ class TargetServers:
         config = apply_url_settings(self.config, parse_via(via))
         return self.from_config(config, self.timeout_seconds, via, as_json=self.as_json)
 
-    @property
-    def identities(self) -> dict[Endpoint, Identity]:
-        """The server expected at each endpoint, where known."""
-        return {
-            server.endpoint: server.identity
-            for server in self.servers.values()
-            if server.identity is not None
-        }
-
-    def chain_record(self) -> ChainRecord:
-        """Read this host's record of chains that began with a disaster recovery or a backup."""
-        endpoints = [server.endpoint for server in self.servers.values()]
-        listed = [server.client.endpoint for server in self.config.servers.values()]
-        return ChainRecord(self.config.path, endpoints, configured_endpoints=listed)
-
     def name_of(self, address: str) -> str:
         """Return the uid of the server at *address*, or the address if the uid is unknown."""
         names = {format_endpoint(server.endpoint): name for name, server in self.servers.items()}
         return names.get(address, address)
 
+    @override
     def client(self, *servers: TargetServer) -> Client:
-        """Return an unconnected client for *servers*, by default for all targets."""
         return Client(
             [server.endpoint for server in servers or self.servers.values()],
             user=self.config.client_user,

@@ -13,13 +13,13 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from multipaxos.cli.cluster_access.statuses import (
+from multipaxos.cli.cluster_access.targets import TargetServers
+from multipaxos.client import ClientError
+from multipaxos.health.statuses import (
     StatusResponses,
     newest_status,
     successful_statuses,
 )
-from multipaxos.cli.cluster_access.targets import TargetServers
-from multipaxos.client import ClientError
 from multipaxos.valkey.deletion_recovery import advice_from_notice
 from multipaxos.valkey.errors import FormatError
 from multipaxos.valkey.stored_format import (

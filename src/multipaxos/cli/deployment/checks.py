@@ -4,22 +4,22 @@ import re
 import time
 from collections.abc import Callable, Sequence
 
-from multipaxos.cli.cluster_access.alarms import (
-    format_names,
-    outdated_users_file_warning,
-    peers_in_contact_with,
-)
-from multipaxos.cli.cluster_access.statuses import (
-    StatusResponses,
-    newest_status,
-    successful_statuses,
-    voters_and_quorums,
-)
 from multipaxos.cli.deployment.folder import Deployment
 from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.client import ClientError
 from multipaxos.configuration.advice import shell_quote
 from multipaxos.configuration.cluster_key import fingerprints_of, read_keys
+from multipaxos.health.alarms import (
+    format_names,
+    outdated_users_file_warning,
+    peers_in_contact_with,
+)
+from multipaxos.health.statuses import (
+    StatusResponses,
+    newest_status,
+    successful_statuses,
+    voters_and_quorums,
+)
 from multipaxos.machines import MACHINES
 from multipaxos.trace import printable
 

@@ -8,11 +8,11 @@ origin.
 """
 
 from multipaxos.chain.successor_chains import origin_of
-from multipaxos.cli.cluster_access.alarms import format_names
-from multipaxos.cli.cluster_access.statuses import StatusResponses, successful_statuses
 from multipaxos.cli.deployment.folder import Deployment
 from multipaxos.cli.deployment.hosts import EXIT_LOST_DATA, EXIT_NEVER_HAD_DATA, Hosts
 from multipaxos.cli.framework.entry_point import CliFailureError
+from multipaxos.health.alarms import format_names
+from multipaxos.health.statuses import StatusResponses, successful_statuses
 
 RESTORE_ADVICE = "Restore a backup, and repeat this. To begin again without data, use --force."
 

@@ -12,13 +12,14 @@ from dataclasses import dataclass
 import click
 
 from multipaxos.cli.cluster_access.connections import client_config
-from multipaxos.cli.cluster_access.statuses import StatusResponses, fetch_cluster_status
 from multipaxos.cli.cluster_access.targets import TIMEOUT_SECONDS, TargetServers
 from multipaxos.cli.deployment import file_contents
 from multipaxos.cli.deployment.folder import Deployment, read_file
 from multipaxos.cli.deployment.revisions import descends_from
-from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError, as_sentence
+from multipaxos.cli.framework.entry_point import BadInputError, CliFailureError
 from multipaxos.configuration.users import changes_between, parse_users, read_users
+from multipaxos.errors import as_sentence
+from multipaxos.health.statuses import StatusResponses, fetch_cluster_status
 
 # The exit codes of install.sh, and of ssh itself.
 EXIT_NEEDS_RESTART = 3

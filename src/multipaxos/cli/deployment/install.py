@@ -8,13 +8,7 @@ from pathlib import Path
 import click
 
 from multipaxos.chain.successor_chains import origin_of
-from multipaxos.cli.cluster_access.alarms import format_names, why_not_bootstrapped
 from multipaxos.cli.cluster_access.connections import login_options
-from multipaxos.cli.cluster_access.statuses import (
-    StatusResponses,
-    successful_statuses,
-    successor_chain,
-)
 from multipaxos.cli.deployment import checks, data_loss_guard
 from multipaxos.cli.deployment.folder import Deployment
 from multipaxos.cli.deployment.hosts import (
@@ -36,6 +30,12 @@ from multipaxos.cli.framework.parameters import (
     seconds_option,
 )
 from multipaxos.configuration.advice import shell_quote
+from multipaxos.health.alarms import format_names, why_not_bootstrapped
+from multipaxos.health.statuses import (
+    StatusResponses,
+    successful_statuses,
+    successor_chain,
+)
 
 UNHEALTHY = -1
 """A pseudo exit code for a server that was installed, but does not serve."""

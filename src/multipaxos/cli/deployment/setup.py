@@ -14,7 +14,6 @@ import click
 from multipaxos.chain.successor_chains import origin_of
 from multipaxos.cli.cluster_access.connections import client_config
 from multipaxos.cli.cluster_access.liveness_probes import accepts_connections
-from multipaxos.cli.cluster_access.statuses import StatusResponses, fetch_target_statuses
 from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.deployment import file_contents, kubernetes
 from multipaxos.cli.deployment.config import ServerConfigs
@@ -46,6 +45,7 @@ from multipaxos.configuration.advice import export_command, shell_quote
 from multipaxos.configuration.config import ServerConfig, format_server_tables
 from multipaxos.configuration.former_servers import UNKNOWN_ORIGIN
 from multipaxos.configuration.limits import is_cluster_name, is_uid
+from multipaxos.health.statuses import StatusResponses, fetch_target_statuses
 from multipaxos.trace.descriptions.values import join_with_and
 
 PORTS = ("peer", "client", "metrics")

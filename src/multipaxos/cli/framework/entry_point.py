@@ -19,7 +19,7 @@ import click
 from typing_extensions import override
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.errors import capitalized
+from multipaxos.errors import as_sentence, capitalized
 from multipaxos.system.gc_suspension import no_garbage_collection
 from multipaxos.system.platforms import IS_WINDOWS
 
@@ -69,14 +69,6 @@ def error_as_json(error: click.ClickException, **extra_fields: int) -> str:
     """Return *error* as a JSON object with its kind, its message, and the *extra_fields*."""
     kind = getattr(error, "kind", "input")
     return json.dumps({"error": kind, "reason": error.format_message(), **extra_fields})
-
-
-def as_sentence(message: object) -> str:
-    """Return *message*, usually an error, with a capital letter and a full stop."""
-    text = str(message)
-    if not text.endswith((".", "?", "!")):
-        text += "."
-    return capitalized(text)
 
 
 @contextmanager

@@ -15,11 +15,12 @@ import click
 from click.core import ParameterSource
 from typing_extensions import override
 
-from multipaxos.cli.framework.entry_point import BadInputError, as_sentence
+from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.configuration.address import Address, parse_address
 from multipaxos.configuration.config import Config, ServerConfig, built_in_config, load_config
 from multipaxos.configuration.server_defaults import TRANSPORTS
 from multipaxos.configuration.state_directory import default_directory
+from multipaxos.errors import as_sentence
 from multipaxos.machines import UnknownMachineError, find_machine
 from multipaxos.text_file import TextFileError, read_text, user_path
 from multipaxos.trace import printable

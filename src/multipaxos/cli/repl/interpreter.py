@@ -10,7 +10,6 @@ from multipaxos.cli.cluster_access.failures import to_cli_error
 from multipaxos.cli.cluster_access.hints import explain_key_errors
 from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.requests import check_arguments, execute_any
-from multipaxos.cli.cluster_access.statuses import fetch_cluster_status, successful_statuses
 from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.framework.entry_point import EXIT_FAILED, EXIT_NOT_DONE, BadInputError
 from multipaxos.cli.framework.output import open_console
@@ -19,6 +18,7 @@ from multipaxos.cli.repl.tokenizer import split_line
 from multipaxos.cli.status import print_statuses
 from multipaxos.cli.watch import print_changes
 from multipaxos.client import ClientError, Value
+from multipaxos.health.statuses import fetch_cluster_status, successful_statuses
 from multipaxos.machines.json_values import result_to_json
 
 SHELL_USAGES: Mapping[str, str] = {

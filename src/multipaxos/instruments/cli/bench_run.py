@@ -15,10 +15,10 @@ from multipaxos.cli.framework.entry_point import (
     EXIT_INTERRUPTED,
     BadInputError,
     CliFailureError,
-    as_sentence,
     report_write_errors,
 )
 from multipaxos.cli.framework.output import open_console
+from multipaxos.errors import as_sentence
 from multipaxos.instruments.bench.admin_client import AdminClient, find_master
 from multipaxos.instruments.bench.credentials import BenchCredentials
 from multipaxos.instruments.bench.host import HostDescription, describe_host, is_in_memory

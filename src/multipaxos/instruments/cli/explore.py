@@ -19,7 +19,6 @@ from multipaxos.cli.framework.entry_point import (
     BadInputError,
     CliFailureError,
     as_bad_input,
-    as_sentence,
     report_write_errors,
 )
 from multipaxos.cli.framework.parameters import (
@@ -35,6 +34,7 @@ from multipaxos.cli.framework.strategy_options import (
     strategy_options,
 )
 from multipaxos.composition import NON_TEXTBOOK_GROUP
+from multipaxos.errors import as_sentence
 from multipaxos.instruments.bugs import Bug
 from multipaxos.instruments.bugs.beginners import BEGINNER_DEMOS
 from multipaxos.instruments.cli.options import bug_option, check_safe_to_overwrite, require_bug

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.framework.entry_point import BadInputError, as_sentence, report_write_errors
+from multipaxos.cli.framework.entry_point import BadInputError, report_write_errors
 from multipaxos.cli.framework.parameters import (
     FilePath,
     allow_import_from_cwd,
@@ -20,7 +20,7 @@ from multipaxos.cli.framework.parameters import (
     refuse_overwriting,
 )
 from multipaxos.cli.framework.strategy_options import check_strategies, strategy_options
-from multipaxos.errors import MultipaxosError
+from multipaxos.errors import MultipaxosError, as_sentence
 from multipaxos.instruments.cli.lab_launcher import open_lab
 from multipaxos.instruments.cli.options import (
     DEFAULT_LAB_PORT,

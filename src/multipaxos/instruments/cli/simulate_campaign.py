@@ -15,9 +15,9 @@ from multipaxos.cli.framework.entry_point import (
     EXIT_INTERRUPTED,
     BadInputError,
     CliFailureError,
-    as_sentence,
 )
 from multipaxos.cli.framework.output import table
+from multipaxos.errors import as_sentence
 from multipaxos.instruments.cli.campaign_folder import CampaignFolder
 from multipaxos.instruments.cli.printer import Printer
 from multipaxos.instruments.cli.progress import progress_bar

@@ -1,26 +1,21 @@
-"""Derives cluster-wide alarms from all servers' statuses, for commands such as ``status``."""
+"""Derives cluster-wide alarms from all servers' statuses."""
 
-import textwrap
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import combinations
 from typing import Any
 
-from rich.text import Text
-
-from multipaxos.cli.cluster_access.statuses import (
+from multipaxos.client import ClientError, NotReachableError, OtherServerError
+from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, lost_quorum_advice
+from multipaxos.errors import as_sentence
+from multipaxos.health.statuses import (
     StatusResponses,
     has_vote,
     successful_statuses,
     voters_and_quorums,
 )
-from multipaxos.cli.framework.entry_point import as_sentence
-from multipaxos.client import ClientError, NotReachableError, OtherServerError
-from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, lost_quorum_advice
 from multipaxos.trace import printable
-from multipaxos.trace.colours import ERROR_STYLE, WAITING_STYLE
 
-WIDTH_MIN = 20
 LOST_MAJORITY_ADVICE = (
     "Start the missing servers, or repair the network between them. Meanwhile, 'multipaxos backup "
     "--stale FILE' saves what a survivor has. If they are gone for good, run 'multipaxos recover'."
@@ -158,32 +153,30 @@ def describe_split_brain(responses: StatusResponses) -> str:
     return "; and ".join(problems)
 
 
-def alarm_lines(responses: StatusResponses, width: int) -> Iterator[Text]:
-    """Yield all alarms and warnings, wrapped to *width*."""
-    for message in cluster_alarms(responses).values():
-        yield from wrap_lines(as_sentence(message), ERROR_STYLE, width)
+def alarm_sentences(responses: StatusResponses) -> list[str]:
+    """Return a sentence for each cluster-wide alarm."""
+    return [as_sentence(message) for message in cluster_alarms(responses).values()]
+
+
+def warning_sentences(responses: StatusResponses) -> Iterator[str]:
+    """Yield the lesser problems, and the alarms of single servers."""
     quorum = quorum_health(responses)
     if quorum is not None and quorum.unknown:
-        message = f"It is unknown whether these servers take part: {format_names(quorum.unknown)}."
-        yield from wrap_lines(message, WAITING_STYLE, width)
-    for message in _broken_routes(responses):
-        yield from wrap_lines(message, WAITING_STYLE, width)
-    warnings = (
-        why_not_bootstrapped(responses),
-        *_non_member_warnings(responses),
-        *_ignored_users_warnings(responses),
-    )
-    for message in filter(None, warnings):
-        yield from wrap_lines(message, WAITING_STYLE, width)
+        yield f"It is unknown whether these servers take part: {format_names(quorum.unknown)}."
+    yield from _broken_routes(responses)
+    if message := why_not_bootstrapped(responses):
+        yield message
+    yield from _non_member_warnings(responses)
+    yield from _ignored_users_warnings(responses)
     statuses = successful_statuses(responses)
     for uid, status in statuses.items():
         for message in (status.get("alarms") or {}).values():
-            yield from wrap_lines(f"{printable(uid)} {printable(message)}.", WAITING_STYLE, width)
+            yield f"{printable(uid)} {printable(message)}."
     # `multipaxos lab`, the teaching tool, starts its servers with fault injection.
     faulty = [uid for uid, status in statuses.items() if status.get("fault_layer", "off") != "off"]
     if faulty:
         message = "These servers were started for the lab and may lose messages on purpose"
-        yield from wrap_lines(f"{message}: {format_names(faulty)}.", WAITING_STYLE, width)
+        yield f"{message}: {format_names(faulty)}."
 
 
 def _is_cut_off(status: Mapping[str, Any]) -> bool:
@@ -287,9 +280,3 @@ def describe_by_value(values: Mapping[str, str]) -> list[str]:
     return [
         f"{printable(value)} at {format_names(uids)}" for value, uids in servers_by_value.items()
     ]
-
-
-def wrap_lines(message: str, style: str, width: int) -> Iterator[Text]:
-    """Yield *message* in lines of at most *width* columns."""
-    for line in textwrap.wrap(message, max(WIDTH_MIN, width)):
-        yield Text(line, style=style)

@@ -1,20 +1,22 @@
-"""Fetches and interprets the statuses of a cluster's servers, for the command line."""
+"""Fetches and interprets the statuses of a cluster's servers."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
 from composable_paxos import Quorums
 from multipaxos.chain.successor_chains import SuccessorChain, origin_of
-from multipaxos.cli.cluster_access.failures import to_cli_error
-from multipaxos.cli.cluster_access.targets import TargetServer, TargetServers
 from multipaxos.client import Client, ClientError, Identity, NotReachableError
 from multipaxos.client.discovery.chain_record import ChainRecord
 from multipaxos.configuration.address import parse_address
+from multipaxos.health.targets import Targets, TargetServer
 from multipaxos.machines import MACHINES
 from multipaxos.machines.charter import Rules, quorums_of
+from multipaxos.machines.keyspace.quota import MIB
+
+T = TypeVar("T", bound=Targets)
 
 StatusResponses: TypeAlias = Mapping[str, dict[str, Any] | ClientError]
 """Each server's status by its name, or the error that came instead."""
@@ -30,13 +32,6 @@ def successful_statuses(responses: StatusResponses) -> dict[str, dict[str, Any]]
         for uid, response in responses.items()
         if not isinstance(response, ClientError)
     }
-
-
-def require_an_answer(responses: StatusResponses) -> None:
-    """If no server answered, fail the command with the first server's error."""
-    errors = [response for response in responses.values() if isinstance(response, ClientError)]
-    if len(errors) == len(responses):
-        raise to_cli_error(errors[0], is_read=True)
 
 
 def newest_status(statuses: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
@@ -63,7 +58,7 @@ def voters_and_quorums(statuses: Iterable[Mapping[str, Any]]) -> tuple[list[str]
     return voters, quorums_of(voters, Rules(sessions_max=1, **sizes))
 
 
-def fetch_target_statuses(targets: TargetServers) -> StatusResponses:
+def fetch_target_statuses(targets: Targets) -> StatusResponses:
     """Query all target servers in parallel; return each server's status or error by name."""
 
     def fetch(client: Client) -> dict[str, Any] | ClientError:
@@ -118,7 +113,7 @@ def has_vote(status: Mapping[str, Any]) -> bool:
     return status["phase"] in ("serving", "cut off")
 
 
-def fetch_member_statuses(targets: TargetServers) -> tuple[TargetServers, StatusResponses]:
+def fetch_member_statuses(targets: T) -> tuple[T, StatusResponses]:
     """Return the statuses of all servers by uid, also of members that the configuration lacks."""
     initial_responses = fetch_target_statuses(targets)
     # The user may have named servers by HOST:PORT.
@@ -150,7 +145,7 @@ def fetch_member_statuses(targets: TargetServers) -> tuple[TargetServers, Status
     return targets, mark_obsolete_chains(responses, targets.chain_record())
 
 
-def fetch_cluster_status(targets: TargetServers) -> tuple[TargetServers, StatusResponses]:
+def fetch_cluster_status(targets: T) -> tuple[T, StatusResponses]:
     """
     Like :func:`fetch_member_statuses`, but with an entry for every voter.
 
@@ -177,3 +172,17 @@ def fetch_cluster_status(targets: TargetServers) -> tuple[TargetServers, StatusR
     error = NotReachableError("no configuration has its address")
     unlisted = {uid: error for uid in unresponsive if uid not in responses}
     return targets, {**responses, **unlisted}
+
+
+def bytes_max(statuses: Sequence[Mapping[str, Any]]) -> int | None:
+    """Return the limit on all data: the quota, or the memory of the smallest server."""
+    limits = [status.get("memory_for_state_bytes") for status in statuses]
+    limits.append(newest_status(statuses)["rules"].get("quota_mib", 0) * MIB)
+    return min(filter(None, limits), default=None)
+
+
+def format_size(size_bytes: int) -> str:
+    """Format a size in bytes or MiB."""
+    if size_bytes < MIB:
+        return f"{size_bytes:,} bytes"
+    return f"{size_bytes / MIB:,.1f} MiB"

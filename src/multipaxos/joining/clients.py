@@ -1,0 +1,91 @@
+"""Further clients of a joined cluster: a store that joins at its first use, and other databases."""
+
+import os
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from typing_extensions import override
+
+from multipaxos.client.base_value import TIMEOUT_SECONDS
+from multipaxos.client.deferred_value import DeferredValue
+from multipaxos.client.errors import ClientError
+from multipaxos.client.transport.backend import run_blocking
+from multipaxos.client.transport.blocking_backend import BlockingBackend
+from multipaxos.client.value import Value
+from multipaxos.joining import isolated_cluster
+from multipaxos.joining import settings as join_settings
+from multipaxos.joining.api import build_pool, supervisor_of
+from multipaxos.joining.settings import is_isolated
+from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
+from multipaxos.machines.state_machine import Command
+
+SERVER_START_SECONDS_MAX = 30.0
+
+_open_locks: dict[int, threading.RLock] = {}
+"""A lock for each process, because the parent's lock may have been held at a fork."""
+
+
+class LazyStore(DeferredValue):
+    """A store that gets its connections from *open_store*, when it first needs them."""
+
+    def __init__(
+        self, open_store: Callable[[], Value], timeout_seconds: float = TIMEOUT_SECONDS
+    ) -> None:
+        self._timeout_seconds = timeout_seconds
+        self._open_store = open_store
+        self._stores: dict[str, Value] = {}
+        """The store of each cluster. A parallel test worker leaves its parent's cluster."""
+
+    @property  # type: ignore[explicit-override]
+    def timeout_seconds(self) -> float:
+        """How long a call waits. A test waits longer, because many servers may start at once."""
+        # Callers compute their deadlines from this, and joining must not use up that time.
+        self.open()
+        return isolated_cluster.TIMEOUT_SECONDS if is_isolated() else self._timeout_seconds
+
+    @timeout_seconds.setter
+    def timeout_seconds(self, seconds: float) -> None:
+        self._timeout_seconds = seconds
+
+    @override
+    def open(self) -> Value:
+        if opened := self._stores.get(join_settings.isolated_port_and_directory):
+            return opened
+        with _open_locks.setdefault(os.getpid(), threading.RLock()):
+            if join_settings.isolated_port_and_directory not in self._stores:
+                opened = self._open_store()  # This may give a test run its private cluster.
+                self._stores[join_settings.isolated_port_and_directory] = opened
+            return self._stores[join_settings.isolated_port_and_directory]
+
+
+def await_lone_server(store: Value) -> None:
+    """If this replica is the only voter, wait until its server has started."""
+    settings = supervisor_of(store).settings
+    is_only_voter = settings.is_local_only or settings.entries == (settings.me,)
+    if is_only_voter and not settings.is_server_disabled:
+        with suppress(ClientError):
+            store.exists("", timeout_seconds=SERVER_START_SECONDS_MAX)
+
+
+def open_database(store: Value, database: int, timeout_seconds: float = TIMEOUT_SECONDS) -> Value:
+    """Return a store with its own connections to *database*, in the cluster of *store*."""
+    supervisor = supervisor_of(store)
+    pool = build_pool(lambda tls: BlockingBackend(tls.open_socket), supervisor.settings)
+    pool.database = database
+    pool.servers.explain_outage = supervisor.explain_outage
+    return Value(pool, timeout_seconds=timeout_seconds)
+
+
+def database_bytes(store: Value, database: int) -> int:
+    """Return the size of *database*, as the quota charges it. Raises ClientError."""
+    # Ask the server that has just answered a write. Any other server may be far behind.
+    status = run_blocking(store._query_status(avoids_routing=False))  # noqa: SLF001 - `status` asks any server
+    return int(status.get("database_bytes", {}).get(str(database), 0))
+
+
+def only_if_exists(name: str, key: Any, *arguments: Any) -> Command:
+    """Return a transaction that runs the command *name*, unless its *key* is missing."""
+    exists = expect_result(("EXISTS", key), 1)
+    return pack_conditional_transaction([exists], [(name, key, *arguments)])
