@@ -34,7 +34,10 @@ class BlockingBackend(IOBackend):
 
     def __del__(self) -> None:
         """Close the connection if the backend is garbage collected while it is open."""
-        self.disconnect()
+        try:  # noqa: SIM105 - while Python exits, this module's names may be gone
+            self.disconnect()
+        except AttributeError:
+            pass  # So may those of gevent. The socket then ends with the process.
 
     @override
     def close(self) -> None:
