@@ -46,6 +46,17 @@ def lost_quorum_advice(lost: Sequence[str]) -> str:
     )
 
 
+def two_voters_warning(cluster: str) -> str:
+    """Explain why *cluster* should not have exactly two voters."""
+    cure = "add a third server"
+    if cluster == JOIN_CLUSTER_NAME:
+        cure = "add a third replica to MULTIPAXOS_PEERS, which may be a small host"
+    return (
+        "two voters survive no failure: while either is down, even for a deployment, the other "
+        f"cannot serve. To survive one, {cure}"
+    )
+
+
 def export_command(name: str, value: object) -> str:
     """Return the command that sets the variable *name*; on Windows, in PowerShell."""
     if sys.platform == "win32":

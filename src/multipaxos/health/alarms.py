@@ -6,11 +6,16 @@ from itertools import combinations
 from typing import Any
 
 from multipaxos.client import ClientError, NotReachableError, OtherServerError
-from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, lost_quorum_advice
+from multipaxos.configuration.advice import (
+    JOIN_CLUSTER_NAME,
+    lost_quorum_advice,
+    two_voters_warning,
+)
 from multipaxos.errors import as_sentence
 from multipaxos.health.statuses import (
     StatusResponses,
     has_vote,
+    newest_status,
     successful_statuses,
     voters_and_quorums,
 )
@@ -163,12 +168,15 @@ def warning_sentences(responses: StatusResponses) -> Iterator[str]:
     quorum = quorum_health(responses)
     if quorum is not None and quorum.unknown:
         yield f"It is unknown whether these servers take part: {format_names(quorum.unknown)}."
+    statuses = successful_statuses(responses)
+    if quorum is not None and len(quorum.voters) == 2:  # noqa: PLR2004 - as the warning says
+        cluster = newest_status(statuses.values()).get("cluster", "")
+        yield as_sentence(two_voters_warning(cluster))
     yield from _broken_routes(responses)
     if message := why_not_bootstrapped(responses):
         yield message
     yield from _non_member_warnings(responses)
     yield from _ignored_users_warnings(responses)
-    statuses = successful_statuses(responses)
     for uid, status in statuses.items():
         for message in (status.get("alarms") or {}).values():
             yield f"{printable(uid)} {printable(message)}."

@@ -19,6 +19,7 @@ from weakref import WeakSet
 
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.advice import two_voters_warning
 from multipaxos.joining.databases import UsedDatabases
 from multipaxos.joining.directory import (
     LOG_FILE,
@@ -42,7 +43,7 @@ from multipaxos.joining.launch import launch_server
 from multipaxos.joining.log_forwarding import forward_log
 from multipaxos.joining.peer_list import Entry, format_entries
 from multipaxos.joining.proxy_supervisor import ProxySupervisor
-from multipaxos.joining.settings import DISABLE_SERVER_VARIABLE, JoinSettings
+from multipaxos.joining.settings import CLUSTER_NAME, DISABLE_SERVER_VARIABLE, JoinSettings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.forking import reset_after_fork
@@ -339,6 +340,8 @@ class Supervisor:
             return None
         if warning := check_no_unexpanded_variables(settings):
             self._log_once(logging.WARNING, warning, from_any_process=from_any_process)
+        if len(settings.entries) == 2:  # noqa: PLR2004 - as the warning says
+            self._log_once(logging.WARNING, two_voters_warning(CLUSTER_NAME))
         self._log_once(
             logging.INFO,
             f"this replica is {local_entry}; the list is {format_entries(settings.entries)}",

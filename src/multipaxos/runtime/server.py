@@ -14,6 +14,7 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Update
 from multipaxos.chain.messages import Envelope
+from multipaxos.configuration.advice import two_voters_warning
 from multipaxos.configuration.config import Address
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.port.context import CONNECTIONS_MAX
@@ -122,6 +123,9 @@ class Server(Node):
                 yield f"{name} stays on: without it, this server would fall behind the others"
         cluster_configuration = self.replica.snapshot.charter
         yield from configuration_drift(options.config, cluster_configuration)
+        voters = cluster_configuration.voters if cluster_configuration else options.config.servers
+        if len(voters) == 2:  # noqa: PLR2004 - as the warning says
+            yield two_voters_warning(options.config.cluster)
         allowed = self.port.command_config.connections_max
         if allowed < CONNECTIONS_MAX and not IS_WINDOWS:
             limit = f"{allowed} clients at a time, not {CONNECTIONS_MAX}"
