@@ -24,6 +24,13 @@ def invoices(due, token):
 def prices(due, token):
     raise OSError("<h1>Bad Gateway</h1>")
 """
+LENGTHEN_KEYS = """
+for (const cell of document.querySelectorAll("#schedules th[scope=row], #alarms td")) {
+  cell.textContent += "x".repeat(500);
+}
+const boxes = [...document.querySelectorAll("#cluster .module"), document.documentElement];
+return Math.max(...boxes.map((box) => box.scrollWidth - box.clientWidth));
+"""
 USERS = """
 from django.contrib.auth.models import User
 User.objects.create_superuser("ada", password="test")
@@ -82,6 +89,13 @@ def test_only_a_superuser_sees_the_cluster_even_while_a_voter_is_frozen(machine)
         wait_for("as the master", "30 2 * * * in Europe/Paris", "64.0 MiB")
 
         os.kill(machine.server_pid("c"), signal.SIGSTOP)
-        wait_for("does not answer", "One more failure", "OSError: <h1>Bad Gateway</h1>")
+        wait_for(
+            "does not answer",
+            "One more failure",
+            "'prices' has failed: OSError: <h1>Bad Gateway</h1>",
+        )
         if picture := os.environ.get("DJANGO_ADMIN_PICTURE"):
             driver.save_screenshot(picture)
+
+        overflow = driver.execute_script(LENGTHEN_KEYS)
+        assert overflow == 0

@@ -8,7 +8,7 @@ from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 
 from multipaxos.django import isolation, options
-from multipaxos.django.checks import check_settings
+from multipaxos.django.checks import check_deployment, check_settings
 from multipaxos.joining.api import reserve_databases, supervisors
 
 
@@ -25,6 +25,7 @@ class MultipaxosConfig(AppConfig):
     def ready(self) -> None:
         self.had_joined = bool(supervisors)
         checks.register(check_settings)
+        checks.register(check_deployment, deploy=True)
         if isolation.is_test_program():  # It runs no system checks.
             options.check_no_broker_url()
         with suppress(ImproperlyConfigured):  # The checks report an invalid value.

@@ -11,9 +11,10 @@ from urllib.parse import urlsplit
 from kombu.transport import redis
 from redis.exceptions import ClusterDownError, ResponseError
 
-from multipaxos.django import options
-from multipaxos.django.stores import join_now, store
-from multipaxos.joining.api import start_proxy, supervisor_of
+from multipaxos.django.stores import broker_url
+
+OUTAGE_CODES = ("CLUSTERDOWN", "UNKNOWN")
+"""Before release 6, redis-py raises a plain ResponseError for both."""
 
 
 class _QoS(redis.QoS):
@@ -23,7 +24,8 @@ class _QoS(redis.QoS):
             try:
                 super().append(message, delivery_tag)
             except ResponseError as error:
-                if not (isinstance(error, ClusterDownError) or "UNKNOWN" in str(error)):
+                has_code = any(code in str(error) for code in OUTAGE_CODES)
+                if not (has_code or isinstance(error, ClusterDownError)):
                     raise
             else:
                 return
@@ -34,29 +36,32 @@ class _Channel(redis.Channel):
 
 
 class Transport(redis.Transport):
-    """For ``CELERY_BROKER_TRANSPORT``. It joins the cluster, and claims the broker's database."""
+    """
+    For ``CELERY_BROKER_TRANSPORT``. It joins the cluster when it first connects.
+
+    Celery also creates it for tasks that run eagerly, which need no cluster.
+    """
 
     Channel = _Channel
     connection_errors = (*redis.Transport.connection_errors, ResponseError)
     """After one of these errors, a worker connects again."""
+    can_parse_url = True
+    """Makes Celery show :meth:`as_uri`, and not a default address."""
 
     def __init__(self, client: Any, **keywords: Any) -> None:
         super().__init__(client, **keywords)
-        self._point_at_proxy()  # Celery shows the address before it connects.
+        client.hostname = "127.0.0.1"  # Without a host, Celery warns before it connects.
+
+    def as_uri(self, *_: object) -> str:
+        return "multipaxos"
 
     def establish_connection(self) -> Any:
         # A worker of a parallel test run may have inherited this object from another cluster.
-        self._point_at_proxy()
-        return super().establish_connection()
-
-    def _point_at_proxy(self) -> None:
-        join_now()
-        supervisor = supervisor_of(store)
-        database = options.databases()["broker"]
-        url = urlsplit(start_proxy(supervisor, database, cache_mib=None))
+        url = urlsplit(broker_url())
         self.client.hostname = url.hostname
         self.client.port = url.port
         self.client.userid = None
         self.client.password = url.password
-        self.client.virtual_host = str(database)
+        self.client.virtual_host = url.path.removeprefix("/")
         self.client.ssl = False
+        return super().establish_connection()

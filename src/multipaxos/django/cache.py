@@ -7,17 +7,18 @@ so that the servers can increment it, and any other value is pickled.
 
 import logging
 import pickle
+import re
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from math import ceil
-from typing import Any
-from urllib.parse import quote
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, quote_from_bytes
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from multipaxos.django import options
-from multipaxos.django.cache_eviction import PREFIX, delete_all, delete_keys
+from multipaxos.django.cache_eviction import PREFIX, delete_keys, delete_matching
 from multipaxos.django.cache_requests import (
     KEYS_PER_REQUEST,
     Write,
@@ -31,10 +32,14 @@ from multipaxos.django.cache_requests import (
 )
 from multipaxos.django.circuit_breaker import breaker
 
+if TYPE_CHECKING:
+    from multipaxos.django.cache_lock import CacheLock
+
 VALUE_FRACTION_MAX = 1 / 4
 """The part of the cache that one value may take."""
 KEY_BYTES_MAX = 250
 """A longer key is replaced by its hash."""
+HASH_PATTERN = b"[0-9a-f]" * 64
 EXPIRY_SECONDS_MAX = 10 * 365 * 86400
 
 _MISSING = object()
@@ -49,10 +54,10 @@ def _in_thread(name: str) -> Any:
 
 class Cache(BaseCache):
     """
-    A backend for ``CACHES``, with the methods of Django's cache API.
+    A backend for ``CACHES``, with the methods of Django's cache API and three of django-redis.
 
     During an outage, reads miss and ``set`` is dropped. Methods that promise an effect (``add``,
-    ``incr``, ``touch``, ``delete`` and ``clear``) raise :class:`~multipaxos.ClientError` instead.
+    ``incr``, ``touch``, ``clear``, deletions and locks) raise :class:`~multipaxos.ClientError`.
     """
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
@@ -174,7 +179,64 @@ class Cache(BaseCache):
         delete_keys(breaker.store, [self._name(key, version) for key in keys])
 
     def clear(self) -> None:
-        delete_all(breaker.store, self._prefix)
+        delete_matching(breaker.store, self._prefix + b"*")
+
+    # -- calls of django-redis ---------------------------------------------------------------------
+
+    def ttl(self, key: str, version: int | None = None) -> int | None:
+        """Return the seconds until *key* expires: None for never, and 0 if it is missing."""
+        seconds = read("TTL", self._name(key, version))
+        return None if seconds == -1 else max(0, seconds or 0)
+
+    def delete_pattern(
+        self,
+        pattern: str,
+        version: int | None = None,
+        prefix: str | None = None,
+        *,
+        itersize: int | None = None,  # noqa: ARG002 - only a hint
+    ) -> int:
+        """
+        Delete this alias's keys that match the glob *pattern*, and return their number.
+
+        Long keys are stored as hashes, so all of them are deleted, and none is counted.
+        """
+        if prefix not in (None, self.key_prefix):
+            raise ValueError(f"delete_pattern cannot reach the prefix {prefix!r}: use its alias")
+        version = self.version if version is None else version
+        key_pattern = self.key_func(pattern, _escape(self.key_prefix), _escape(version))
+        name_pattern = self._prefix + key_pattern.encode(errors="surrogatepass")
+        deleted_count = delete_matching(breaker.store, name_pattern)
+        delete_matching(breaker.store, self._prefix + HASH_PATTERN)
+        return deleted_count
+
+    def lock(
+        self,
+        key: str,
+        version: int | None = None,
+        timeout: float | None = None,
+        sleep: float = 0.1,
+        *,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        thread_local: bool = True,  # noqa: ARG002 - any thread may release the lock
+    ) -> "CacheLock":
+        """
+        Return a lock with ``acquire``, ``release`` and ``locked``, which also works with ``with``.
+
+        It ends *timeout* seconds after it was acquired. Without a timeout, it is renewed until it
+        is released or this process ends. A waiting caller tries again every *sleep* seconds.
+        """
+        from multipaxos.django.cache_lock import CacheLock  # noqa: PLC0415 - it imports redis
+
+        name = self._name(key, version).removeprefix(PREFIX)
+        return CacheLock(
+            quote_from_bytes(name, safe="/:"),  # A lock's other keys begin with its key and "#".
+            timeout=timeout,
+            sleep=sleep,
+            blocking=blocking,
+            blocking_timeout=blocking_timeout,
+        )
 
     # Django builds these from single reads and writes, which would not be atomic, or would be slow.
     aincr = _in_thread("incr")
@@ -196,6 +258,11 @@ class Cache(BaseCache):
         if seconds is None or float(seconds) > EXPIRY_SECONDS_MAX:
             return ()
         return ("PX", str(ceil(1000 * float(seconds)))) if float(seconds) > 0 else None
+
+
+def _escape(part: object) -> str:
+    """Return a glob pattern that matches only *part*."""
+    return re.sub(r"[*?[\\]", r"\\\g<0>", str(part))
 
 
 def _encode(value: Any) -> bytes:

@@ -19,6 +19,8 @@ CHECKS_PER_FILL = 256
 BYTES_PER_CHECK_MAX = 2**18
 """Even with the smallest entries, one round can evict more than this."""
 ROUNDS_MAX = 4
+KEYS_PER_SCAN = 1000
+"""Few enough that other requests hardly wait for a step of a scan."""
 
 _random = SystemRandom()
 """Unlike a counter, chance also works for processes that write only once."""
@@ -46,13 +48,16 @@ def evict(store: Value) -> int:
     return evicted_count
 
 
-def delete_all(store: Value, prefix: bytes) -> None:
-    """Delete the keys with *prefix*, which has no wildcard. Raises ClientError."""
+def delete_matching(store: Value, pattern: bytes) -> int:
+    """Delete the keys that match *pattern*, and return their number. Raises ClientError."""
+    deleted_count = 0
     cursor = None
     while cursor != b"0":
-        scan = ("SCAN", cursor or 0, "MATCH", prefix + b"*", "COUNT", KEYS_PER_ROUND_MAX)
+        scan = ("SCAN", cursor or 0, "MATCH", pattern, "COUNT", KEYS_PER_SCAN)
         cursor, keys = store.call(*scan, timeout_seconds=TIMEOUT_SECONDS)
-        delete_keys(store, keys)
+        if keys:
+            deleted_count += store.delete(*keys, timeout_seconds=TIMEOUT_SECONDS)
+    return deleted_count
 
 
 def delete_keys(store: Value, keys: list[bytes]) -> None:

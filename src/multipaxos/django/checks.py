@@ -8,10 +8,11 @@ from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import get_commands
+from django.urls import get_resolver
 
 from multipaxos.django import isolation, jobs, options
 from multipaxos.joining.api import supervisors
-from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, is_isolated
+from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, is_isolated, peer_list_warning
 
 SETTINGS = ("MULTIPAXOS_CACHE_MIB", "MULTIPAXOS_DATABASES", "MULTIPAXOS_WEB_SCHEDULES")
 
@@ -20,7 +21,7 @@ def check_settings(**_: object) -> list[checks.CheckMessage]:
     """Return what is wrong with the settings. A test runner calls this before its first test."""
     isolation.refuse_tests_on_real_data()
     errors = [checks.Error(text, id=f"multipaxos.{code}") for code, text in _errors()]
-    warnings = [*_project_warnings(), *_part_warnings()]
+    warnings = [*_project_warnings(), *_part_warnings(), *_job_warnings()]
     return errors + [checks.Warning(text, id=f"multipaxos.{code}") for code, text in warnings]
 
 
@@ -32,17 +33,36 @@ def _errors() -> Iterator[tuple[str, str]]:
         "E004": _check_sessions_are_kept,
         "E005": jobs.declared_keys,
         "E006": options.check_no_broker_url,
+        "E008": _check_channel_layers,
     }
     for code, validate in validators.items():
         try:
             validate()
         except ImproperlyConfigured as error:
             yield code, f"{error}."
-    transport = str(getattr(settings, "CELERY_BROKER_TRANSPORT", ""))
-    if transport.startswith("multipaxos") and not options.uses_broker():
-        yield "E007", f'CELERY_BROKER_TRANSPORT is misspelt. Write "{options.TRANSPORT}".'
-    if settings.SESSION_ENGINE.startswith("multipaxos") and not options.uses_sessions():
-        yield "E007", f'SESSION_ENGINE is misspelt. Write "{options.SESSION_ENGINE}".'
+    yield from (("E007", problem) for problem in _misspellings())
+
+
+def _misspellings() -> Iterator[str]:
+    transport = getattr(settings, "CELERY_BROKER_TRANSPORT", "")
+    if _names_us(transport) and not options.uses_broker():
+        yield f'CELERY_BROKER_TRANSPORT is misspelt. Write "{options.TRANSPORT}".'
+    if _names_us(getattr(settings, "CELERY_RESULT_BACKEND", "")) and not options.uses_results():
+        yield f'CELERY_RESULT_BACKEND is misspelt. Write "{options.RESULT_BACKEND}".'
+    if _names_us(settings.SESSION_ENGINE) and not options.uses_sessions():
+        yield f'SESSION_ENGINE is misspelt. Write "{options.SESSION_ENGINE}".'
+    for alias, entry in getattr(settings, "CHANNEL_LAYERS", {}).items():
+        if _names_us(entry.get("BACKEND")) and entry not in options.channel_layers():
+            yield f'The channel layer {alias!r} is misspelt. Write "{options.CHANNEL_LAYER}".'
+
+
+def _names_us(setting: object) -> bool:
+    return str(setting).startswith("multipaxos")
+
+
+def _check_channel_layers() -> None:
+    for entry in options.channel_layers():
+        options.check_no_channel_hosts(entry.get("CONFIG", {}))
 
 
 def _check_sessions_are_kept() -> None:
@@ -92,5 +112,24 @@ def _part_warnings() -> Iterator[tuple[str, str]]:
         if first_alias != alias:
             problem = f"The caches {first_alias!r} and {alias!r} are cleared together"
             yield "W007", f"{problem}. Give each its own LOCATION."
-    if options.uses_broker() and not (find_spec("celery") and find_spec("redis")):
-        yield "W008", "CELERY_BROKER_TRANSPORT needs the packages celery and redis. Install them."
+    uses_celery = options.uses_broker() or options.uses_results()
+    if uses_celery and not (find_spec("celery") and find_spec("redis")):
+        yield (
+            "W008",
+            "Celery's broker and results need the packages celery and redis. Install them.",
+        )
+    if options.channel_layers() and not find_spec("channels_redis"):
+        yield "W008", "The channel layer needs the package channels-redis. Install it."
+
+
+def _job_warnings() -> Iterator[tuple[str, str]]:
+    if getattr(settings, "ROOT_URLCONF", None):
+        # Django's checks import the views too, but in no fixed order with ours.
+        _ = get_resolver().urlconf_module
+    yield from (("W009", warning) for warning in jobs.misplaced_job_warnings())
+
+
+def check_deployment(**_: object) -> list[checks.CheckMessage]:
+    """For ``check --deploy``: judge the list of voters, if the environment has it."""
+    warning = peer_list_warning()
+    return [checks.Warning(warning, id="multipaxos.W010")] if warning else []

@@ -1,38 +1,74 @@
 """The jobs that the project's apps declare in their modules ``schedules``."""
 
 import atexit
-from collections.abc import Callable
+import logging
+import sys
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
 from inspect import iscoroutinefunction
 from threading import Thread
+from types import FunctionType, ModuleType
 from typing import Any, TypeVar
 
+from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.utils.module_loading import autodiscover_modules
+from typing_extensions import override
 
 from multipaxos.django.stores import store
+from multipaxos.joining.settings import is_isolated
 from multipaxos.recipes.schedule import Schedule, check_signature
+from multipaxos.system.fork_safe_log import ForkSafeLogger, log
 
 Job = TypeVar("Job", bound=Callable[[datetime, int], object])
+
+_view_log = ForkSafeLogger(logging.getLogger("django.request"))
+"""The logger of failing views, whose errors Django mails to ADMINS."""
+
+
+class _ReportingSchedule(Schedule):
+    @override
+    def _report_first_failure(self, due: datetime, error: BaseException) -> None:
+        message = (
+            "The job %r for %s has failed. Further failures are not reported until it succeeds"
+        )
+        _view_log.error(message, self.key, due, exc_info=error, extra={"status_code": 500})
+        connections.close_all()  # The report shows variables, which may run queries.
 
 
 @dataclass
 class _Declaration:
     recipe: Schedule
     job: Callable[[datetime, int], object]
+    is_found_at_start: bool
+    """Whether it was declared while Django was loading its apps, or we their schedules."""
     is_started: bool = False
 
-    def run(self, due: datetime, token: int) -> None:
+    def start(self) -> None:
+        if not self.is_started:
+            self.is_started = True
+            self.recipe.start(self._run)
+            atexit.register(self.recipe.stop)
+
+    def _run(self, due: datetime, token: int) -> None:
         try:
             self.job(due, token)
         finally:
             connections.close_all()  # Django does this only at the end of a request.
 
 
+@dataclass
+class _Progress:
+    is_discovering: bool = False
+    has_discovered: bool = False
+
+
 _declarations: dict[str, _Declaration] = {}
+_progress = _Progress()
+_logged_warnings: set[str] = set()
 
 
 def schedule(*, key: str, **options: Any) -> Callable[[Job], Job]:
@@ -54,12 +90,14 @@ def schedule(*, key: str, **options: Any) -> Callable[[Job], Job]:
             )
         try:
             check_signature(job)
-            recipe = Schedule(store, key=key, **options)
+            recipe = _ReportingSchedule(store, key=key, **options)
         except (TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"the schedule {key!r} is invalid: {error}") from None
         if key in _declarations:
             raise ImproperlyConfigured(f"two schedules have the key {key!r}: rename either")
-        _declarations[key] = _Declaration(recipe, job)
+        _declarations[key] = _Declaration(recipe, job, _progress.is_discovering or not apps.ready)
+        if _progress.has_discovered:
+            _log_misplaced_jobs()
         return job
 
     return declare
@@ -67,18 +105,54 @@ def schedule(*, key: str, **options: Any) -> Callable[[Job], Job]:
 
 def declared_keys() -> list[str]:
     """Import the declarations, and return their keys."""
-    autodiscover_modules("schedules")
+    _progress.is_discovering = not _progress.has_discovered
+    try:
+        autodiscover_modules("schedules")
+    finally:
+        _progress.is_discovering = False
+    _progress.has_discovered = True
+    _log_misplaced_jobs()
     return sorted(_declarations)
+
+
+def misplaced_job_warnings() -> Iterator[str]:
+    """After the discovery, describe each job that a web server would not find at its start."""
+    if is_isolated():
+        return  # Tests may declare jobs of their own.
+    found_modules = _modules_that_schedules_import()
+    for key, declaration in [*_declarations.items()]:
+        module = getattr(declaration.job, "__module__", None)
+        if not (declaration.is_found_at_start or module in found_modules):
+            yield (
+                f"The job {key!r} may never run, because web servers do not import its declaration "
+                "when they start. Move it to an installed app's schedules.py, or import it there."
+            )
+
+
+def _modules_that_schedules_import() -> set[str]:
+    """Return the apps' modules ``schedules``, and those from which they have taken a name."""
+    names = {f"{app.name}.schedules" for app in apps.get_app_configs()}
+    for name in names & sys.modules.keys():
+        for value in [*vars(sys.modules[name]).values()]:
+            # Asking anything else for its module could evaluate a lazy object.
+            if type(value) is ModuleType:
+                names.add(value.__name__)
+            elif type(value) is FunctionType:
+                names.add(value.__module__)
+    return names
+
+
+def _log_misplaced_jobs() -> None:
+    for warning in misplaced_job_warnings():
+        if warning not in _logged_warnings:
+            _logged_warnings.add(warning)
+            log.warning("%s", warning)
 
 
 def start_all() -> None:
     """Run the declared jobs until this process exits. A second call starts nothing twice."""
     for key in declared_keys():
-        declaration = _declarations[key]
-        if not declaration.is_started:
-            declaration.is_started = True
-            declaration.recipe.start(declaration.run)
-            atexit.register(declaration.recipe.stop)
+        _declarations[key].start()
 
 
 def stop_all() -> None:

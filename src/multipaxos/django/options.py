@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections.abc import Mapping
 from math import inf
 from typing import Any
 
@@ -15,6 +16,8 @@ APP = "multipaxos.django"
 MIDDLEWARE = "multipaxos.django.middleware"
 SESSION_ENGINE = "multipaxos.django.sessions"
 TRANSPORT = "multipaxos.django.broker:Transport"
+RESULT_BACKEND = "multipaxos.django.results:Backend"
+CHANNEL_LAYER = "multipaxos.django.channels.ChannelLayer"
 DEFAULT_CACHE_MIB = 64
 DEFAULT_DATABASES = {"broker": 13, "sessions": 14, "cache": 15}
 BROKER_URL_NAMES = ("CELERY_BROKER_URL", "CELERY_BROKER_READ_URL", "CELERY_BROKER_WRITE_URL")
@@ -68,7 +71,11 @@ def runs_schedules_in_web_processes() -> bool:
 
 def occupied_databases() -> dict[int, str]:
     """Return the name of each part that the project uses, by the number of its database."""
-    is_used = {"broker": uses_broker(), "sessions": uses_sessions(), "cache": bool(cache_aliases())}
+    is_used = {
+        "broker": uses_broker() or uses_results() or bool(channel_layers()),
+        "sessions": uses_sessions(),
+        "cache": bool(cache_aliases()),
+    }
     return {number: part for part, number in databases().items() if is_used[part]}
 
 
@@ -87,6 +94,26 @@ def uses_broker() -> bool:
     """Return whether the settings name our transport."""
     transport = getattr(settings, "CELERY_BROKER_TRANSPORT", None)
     return transport in (TRANSPORT, TRANSPORT.replace(":", "."))
+
+
+def uses_results() -> bool:
+    """Return whether the settings name our backend for Celery's results."""
+    backend = getattr(settings, "CELERY_RESULT_BACKEND", None)
+    return backend in (RESULT_BACKEND, RESULT_BACKEND.replace(":", "."))
+
+
+def channel_layers() -> list[dict[str, Any]]:
+    """Return the entries of CHANNEL_LAYERS that name our layer."""
+    entries = getattr(settings, "CHANNEL_LAYERS", {}).values()
+    return [entry for entry in entries if entry.get("BACKEND") == CHANNEL_LAYER]
+
+
+def check_no_channel_hosts(config: Mapping[str, Any]) -> None:
+    """Raise if the *config* of our channel layer names a Redis, which would be ignored."""
+    if config.get("hosts"):
+        raise ImproperlyConfigured(
+            f'{CHANNEL_LAYER} keeps its messages in the cluster: remove "hosts" from its CONFIG'
+        )
 
 
 def check_no_broker_url() -> None:

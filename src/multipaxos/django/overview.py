@@ -31,6 +31,8 @@ def read_overview() -> dict[str, Any]:
     alarms = [*alarm_sentences(responses), *warning_sentences(responses)]
     if not successful_statuses(responses):
         alarms.append("No server answers.")
+    schedules = _schedule_rows()
+    alarms += [row["alarm"] for row in schedules if row.get("alarm")]
     return {
         "voters": [_voter_row(uid, response) for uid, response in sorted(responses.items())],
         "alarms": alarms,
@@ -38,7 +40,7 @@ def read_overview() -> dict[str, Any]:
             (label, format_size(size), format_size(int(limit)) if limit else "-")
             for label, size, limit in _size_rows(responses)
         ],
-        "schedules": _schedule_rows(),
+        "schedules": schedules,
     }
 
 
@@ -96,9 +98,16 @@ def _schedule_row(status: ScheduleStatus) -> dict[str, Any]:
         "outcome": run.outcome if run else "has not run yet",
         "error": run.error if run else None,
         "is_bad": status.has_failed,
+        "alarm": _failure_alarm(status),
         "next_due": _to_datetime(status.next_due),
         "is_overdue": status.overdue,
     }
+
+
+def _failure_alarm(status: ScheduleStatus) -> str:
+    if status.last_run is None or not status.has_failed:
+        return ""
+    return f"The job {status.key!r} has failed: {status.last_run.error or 'its process has died'}"
 
 
 def _to_datetime(seconds: float | None) -> datetime | None:

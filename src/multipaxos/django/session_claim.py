@@ -4,7 +4,7 @@ import os
 from functools import cached_property
 
 from multipaxos.django import options
-from multipaxos.django.stores import store
+from multipaxos.django.stores import outages, store
 from multipaxos.joining.claims import Claim
 from multipaxos.joining.clients import open_database
 from multipaxos.joining.settings import is_isolated
@@ -29,6 +29,7 @@ class SessionClaim:
     def ensure(self) -> None:
         """Return once the claim has been made, and keep it. Raises ClientError."""
         if not (self._claim.has_arrived or is_isolated()):
+            outages.raise_if_out()
             self._claim.renew(store)
         self.keep()
 

@@ -9,50 +9,36 @@ the cluster is stopped.
 """
 
 import time
-from math import inf
 from typing import Any
 
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 
-from multipaxos.client import ClientError, NotReachableError
 from multipaxos.django.session_claim import session_claim
-from multipaxos.django.stores import AppStore, open_part
-from multipaxos.system.clock import boot_seconds
+from multipaxos.django.stores import FailFastStore, open_part
 
 PREFIX = "django-session/"
 KEY_LENGTH_MAX = 255
 """A longer cookie names no session. Django's keys have 32 characters."""
-RETRY_AFTER_SECONDS = 2.0
-"""An error page may read the session many times, and must not wait for the cluster each time."""
 
-_store = AppStore(lambda: open_part("sessions"))
+_store = FailFastStore(lambda: open_part("sessions"))
 
 
 class SessionStore(SessionBase):
     """One visitor's session. Django's base class documents the methods."""
 
     _session_key: str | None
-    _load_failed_at = -inf
 
     def load(self) -> dict[str, Any]:
-        stored = self._read() if _is_valid(self.session_key) else None
+        stored = None
+        if _is_valid(self.session_key):
+            session_claim.keep()
+            stored = _store.get(PREFIX + self.session_key)
         expires_at, _, encoded = (stored or "0").partition(" ")
         if float(expires_at) <= time.time():
             self._session_key = None
             return {}
         session: dict[str, Any] = self.decode(encoded)
         return session
-
-    def _read(self) -> str | None:
-        if boot_seconds() < self._load_failed_at + RETRY_AFTER_SECONDS:
-            raise NotReachableError("this session could not be loaded a moment ago")
-        session_claim.keep()
-        try:
-            stored: str | None = _store.get(PREFIX + self.session_key)
-        except ClientError:
-            self._load_failed_at = boot_seconds()
-            raise
-        return stored
 
     def exists(self, session_key: str | None) -> bool:
         return _is_valid(session_key) and bool(_store.exists(f"{PREFIX}{session_key}"))

@@ -1,13 +1,18 @@
-"""The app's stores, which join the cluster at their first use."""
+"""The app's stores, which join the cluster at their first use, and report their timeouts."""
+
+from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from typing_extensions import override
 
-from multipaxos.client import BadArgumentError, Value
+from multipaxos import ConfigError
+from multipaxos.client import BadArgumentError, NotReachableError, Outcome, Value
 from multipaxos.django import isolation, options
-from multipaxos.joining.api import join, supervisor_of
-from multipaxos.joining.clients import LazyStore, await_lone_server, open_database
-from multipaxos.joining.settings import JoinSettings, is_isolated
+from multipaxos.django.outage import OutageDetector
+from multipaxos.joining.api import join, start_proxy, supervisor_of
+from multipaxos.joining.clients import LazyStore, await_lone_server, open_database, why_unanswered
+from multipaxos.joining.local_ports import await_free_ports
+from multipaxos.joining.settings import JoinSettings, is_isolated, read_settings
 
 TIMEOUT_SECONDS = 5.0
 """How long a call waits for the cluster, unless it may miss instead."""
@@ -21,6 +26,33 @@ class AppStore(LazyStore):
         isolation.refuse_tests_on_real_data()
         return super().open()
 
+    @override
+    def execute(self, *command: Any, timeout_seconds: float | None = None) -> Outcome:
+        """Run *command* like :meth:`multipaxos.Value.execute`."""
+        seconds = self.timeout_seconds if timeout_seconds is None else timeout_seconds
+        answer_count = outages.answer_count
+        try:
+            outcome = super().execute(*command, timeout_seconds=timeout_seconds)
+        except NotReachableError as error:
+            if outages.answer_count == answer_count:
+                outages.record_timeout(seconds, str(error))
+            raise
+        reason = why_unanswered(outcome)
+        if reason is None:
+            outages.record_answer()
+        elif outages.answer_count == answer_count:
+            outages.record_timeout(seconds, reason)
+        return outcome
+
+
+class FailFastStore(AppStore):
+    """A store whose calls raise at once during an outage."""
+
+    @override
+    def execute(self, *command: Any, timeout_seconds: float | None = None) -> Outcome:
+        outages.raise_if_out()
+        return super().execute(*command, timeout_seconds=timeout_seconds)
+
 
 class _ProjectStore(AppStore):
     def __init__(self) -> None:
@@ -31,30 +63,40 @@ class _ProjectStore(AppStore):
         options.require_app()
         isolation.isolate_if_test_program()
         try:
+            settings = read_settings()
+            await_free_ports(settings)
             joined = join()
-        except BadArgumentError as error:
+        except (BadArgumentError, ConfigError, OSError) as error:
             message = str(error).replace("pass peers, or ", "")
             raise ImproperlyConfigured(f"multipaxos cannot join its cluster: {message}") from None
+        self._settings = settings
         if self._awaits_server or is_isolated():
             # Otherwise the first call of a test, or of a command on a laptop, could time out.
             await_lone_server(joined)
         return joined
 
-    def _join_without_waiting(self) -> Value:
+    def _join_without_waiting(self) -> JoinSettings:
         self._awaits_server = False
-        return self.open()
+        self.open()
+        return self._settings
 
 
 store = _ProjectStore()
 """The project's store, for dicts, atomic functions and recipes. It joins at its first use."""
+outages = OutageDetector(probe=LazyStore(lambda: open_database(store, 0)))
 
 
 def join_now() -> JoinSettings:
     """Join unless this process has joined, and return the settings. It does not wait."""
-    return supervisor_of(store._join_without_waiting()).settings  # noqa: SLF001 - not for users
+    return store._join_without_waiting()  # noqa: SLF001 - not for users
 
 
-def open_part(part: str, timeout_seconds: float = TIMEOUT_SECONDS) -> Value:
+def open_part(part: str) -> Value:
     """Return a store with its own connections to the database of *part*, such as "cache"."""
-    joined = store.open()
-    return open_database(joined, options.databases()[part], timeout_seconds)
+    return open_database(store, options.databases()[part])
+
+
+def broker_url() -> str:
+    """Join, and return the Redis URL of the broker's database, which this process then claims."""
+    join_now()
+    return start_proxy(supervisor_of(store), options.databases()["broker"], cache_mib=None)

@@ -185,7 +185,7 @@ def _join(
     with _convert_to_bad_argument_error():
         check_uwsgi()
         settings = load_settings()
-        pool = build_pool(make_backend, settings)
+        pool = _build_pool(make_backend, settings)
         directory = settings.directory.resolve()
         supervisor = supervisors.get(directory)
         if supervisor is None:
@@ -194,14 +194,13 @@ def _join(
         supervisor.register_pool(settings, pool)
     pool.servers.explain_outage = supervisor.explain_outage
     store = store_type(pool, timeout_seconds=seconds)
-    store._make_pool = partial(build_pool, make_backend, settings)  # noqa: SLF001 - only join sets it
+    store._make_pool = partial(_build_pool, make_backend, settings)  # noqa: SLF001 - only join sets it
     return store
 
 
-def build_pool(
+def _build_pool(
     make_backend: Callable[[TlsConnector], IOBackend], settings: JoinSettings
 ) -> SessionPool:
-    """Return new connections to the cluster, none of which is open yet."""
     servers = build_server_list(settings)
     tls = SharedSecretTlsConnector(settings, *client_credentials(settings))
     return SessionPool(

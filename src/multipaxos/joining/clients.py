@@ -1,4 +1,5 @@
 """Further clients of a joined cluster: a store that joins at its first use, and other databases."""
+# ruff: noqa: SLF001 - join builds its stores from their private parts
 
 import os
 import threading
@@ -8,15 +9,16 @@ from typing import Any
 
 from typing_extensions import override
 
+from multipaxos.chain.outcomes import Outcome, Refused, Unknown
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.deferred_value import DeferredValue
 from multipaxos.client.errors import ClientError
+from multipaxos.client.sessions.request_state import FINAL_UNKNOWN_CODES, RETRYABLE_CODES
 from multipaxos.client.transport.backend import run_blocking
-from multipaxos.client.transport.blocking_backend import BlockingBackend
 from multipaxos.client.value import Value
 from multipaxos.joining import isolated_cluster
 from multipaxos.joining import settings as join_settings
-from multipaxos.joining.api import build_pool, supervisor_of
+from multipaxos.joining.api import supervisor_of
 from multipaxos.joining.settings import is_isolated
 from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
 from multipaxos.machines.state_machine import Command
@@ -69,20 +71,34 @@ def await_lone_server(store: Value) -> None:
             store.exists("", timeout_seconds=SERVER_START_SECONDS_MAX)
 
 
-def open_database(store: Value, database: int, timeout_seconds: float = TIMEOUT_SECONDS) -> Value:
+def open_database(
+    store: LazyStore, database: int, timeout_seconds: float = TIMEOUT_SECONDS
+) -> Value:
     """Return a store with its own connections to *database*, in the cluster of *store*."""
-    supervisor = supervisor_of(store)
-    pool = build_pool(lambda tls: BlockingBackend(tls.open_socket), supervisor.settings)
+    joined = store.open()
+    assert joined._make_pool is not None, "join sets it"
+    pool = joined._make_pool()
     pool.database = database
-    pool.servers.explain_outage = supervisor.explain_outage
+    pool.servers.explain_outage = joined._pool.servers.explain_outage
     return Value(pool, timeout_seconds=timeout_seconds)
 
 
 def database_bytes(store: Value, database: int) -> int:
     """Return the size of *database*, as the quota charges it. Raises ClientError."""
     # Ask the server that has just answered a write. Any other server may be far behind.
-    status = run_blocking(store._query_status(avoids_routing=False))  # noqa: SLF001 - `status` asks any server
+    status = run_blocking(store._query_status(avoids_routing=False))
     return int(status.get("database_bytes", {}).get(str(database), 0))
+
+
+def why_unanswered(outcome: Outcome) -> str | None:
+    """Return why the cluster gave no answer in time; None if *outcome* is its answer."""
+    match outcome:
+        case Unknown() if outcome.code not in FINAL_UNKNOWN_CODES:
+            return outcome.reason
+        case Refused() if outcome.code in RETRYABLE_CODES:
+            return outcome.reason
+        case _:
+            return None
 
 
 def only_if_exists(name: str, key: Any, *arguments: Any) -> Command:

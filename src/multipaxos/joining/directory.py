@@ -18,6 +18,7 @@ directory of the server ``app-0`` holds:
 - ``secret``: the generated secret, if none was given.
 - ``server.log``, ``server.log.1`` and ``server.note``: the log and the status file.
 - ``join.lock``, ``proxy.lock`` and ``cache-N.lock``: the lock files.
+- ``cache-N.dropped-*``: keys that Django's cache has yet to delete.
 
 On Linux, ``join`` writes nothing elsewhere. A client's directory need not be writable, except for
 ``redis_url``.
@@ -56,10 +57,19 @@ PROXY_LOCK_FILE = "proxy.lock"
 """The lock file of the local Redis proxy. It has the same layout as the server's lock file."""
 CACHE_LOCK_FILE = "cache-{database}.lock"
 """The lock file through which processes take turns at evicting keys from a database."""
+DROPPED_KEYS_FILE = "cache-{database}.dropped-{id}"
+"""The keys of Django's cache that a process could not write, and that must be deleted."""
 CERTIFICATE_FILE = "replica.pem"
 """The server's certificate and key. Each start of the server makes new ones."""
 STOPPED_SUFFIX = ".stopped"
 """The file with the server's uid and this suffix says why a restart would not help."""
+
+
+def refuse_root_in_foreign_directory(directory: Path) -> None:
+    """Raise PermissionError if we would leave files behind that its user cannot open."""
+    is_root = not IS_WINDOWS and os.geteuid() == 0
+    if is_root and directory.exists() and directory.stat().st_uid != 0:
+        raise PermissionError(f"{directory} belongs to another user: run as that user")
 
 
 class ByteLocks:
@@ -79,10 +89,7 @@ class ByteLocks:
                 if all(os.path.samestat(opened_stat, stat) for stat in current_stats):
                     return
         directory = self._path.parent
-        # Root would leave files behind that the directory's user cannot open.
-        is_root = not IS_WINDOWS and os.geteuid() == 0
-        if is_root and directory.exists() and directory.stat().st_uid != 0:
-            raise PermissionError(f"{directory} belongs to another user: run as that user")
+        refuse_root_in_foreign_directory(directory)
         # The old descriptor is not closed, because its number may belong to another file by now.
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = native.open_private(self._path)

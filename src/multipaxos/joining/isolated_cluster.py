@@ -20,6 +20,7 @@ from tempfile import mkdtemp
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.value import Value
 from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.certificates import derive_ca
 from multipaxos.joining import settings
 from multipaxos.joining.api import join, supervisors
 from multipaxos.joining.directory import CONFIG_FILE
@@ -46,6 +47,8 @@ class IsolatedTestCluster:
                 "join has run before the plugin, so the tests could reach a real cluster. Do not "
                 "import the program from a plugin, or before pytest starts"
             )
+        # cryptography keeps the class datetime of its first use, so that must not be freezegun's.
+        derive_ca("first use", bytes(32))
         self._port_reservation = socket.socket(type=socket.SOCK_DGRAM)
         port = self._reserve_port()
         self._directory = Path(mkdtemp(prefix="multipaxos-")).resolve()

@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Any, Self, TypeAlias, TypeVar
 
 from multipaxos.configuration.address import Address, ConfigError, parse_address
-from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
+from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, two_voters_warning
 from multipaxos.configuration.config import SERVERS_MAX, Config
 from multipaxos.configuration.validation import config_problems
+from multipaxos.errors import as_sentence
 from multipaxos.joining.directory import DEFAULT_LOCAL_DIRECTORY, FINGERPRINT_BYTES
 from multipaxos.joining.peer_list import (
     PEER_PORT_OFFSET,
@@ -168,6 +169,17 @@ def read_settings(
         is_server_disabled=_is_stopped(),
         release=_installed_release(),
     )
+
+
+def peer_list_warning() -> str:
+    """Say what is wrong with the voters in the environment; empty if nothing is."""
+    try:
+        entries = _argument_or_variable("peers", None, _read_entries) or ()
+    except ConfigError as error:
+        return as_sentence(error)
+    if len(entries) == 2:  # noqa: PLR2004 - as the warning says
+        return as_sentence(two_voters_warning(CLUSTER_NAME))
+    return ""
 
 
 def _installed_release() -> str:

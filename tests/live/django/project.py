@@ -4,13 +4,14 @@ from tests.live.join_harness import WAIT_SECONDS_MAX, Program
 from tests.live.test_join_guide import GuideProject
 
 PREAMBLE = f"""
-import asyncio, logging, os, signal, time, unittest
+import asyncio, contextlib, glob, logging, os, signal, time, unittest
 import django
 os.environ["DJANGO_SETTINGS_MODULE"] = "hall.settings"
 django.setup()
 from django.core.cache import cache, caches
 from multipaxos import ClientError, redis_url
-from multipaxos.django import circuit_breaker, sessions, store
+from multipaxos.django import circuit_breaker, outage as outage_module, sessions, store
+from multipaxos.django.stores import outages
 from multipaxos.joining import clients
 
 raises = unittest.TestCase().assertRaisesRegex
@@ -23,6 +24,22 @@ def open_database(number, seconds):
 def wait_until(condition):
     while not condition():
         time.sleep(0.05)
+
+def set_timeouts(seconds):
+    circuit_breaker.breaker.store.timeout_seconds = sessions._store.timeout_seconds = seconds
+
+def signal_server(number):
+    (lock_file,) = glob.glob(".multipaxos/localhost*.lock")
+    os.kill(int(open(lock_file).read().split()[0]), number)
+
+@contextlib.contextmanager
+def outage():
+    signal_server(signal.SIGSTOP)
+    set_timeouts(0.2)
+    yield
+    set_timeouts({WAIT_SECONDS_MAX})
+    signal_server(signal.SIGCONT)
+    wait_until(lambda: not (circuit_breaker.breaker.is_open or outages._silences))
 """
 
 
@@ -30,9 +47,9 @@ class DjangoProject(GuideProject):
     def configure(self, settings: str) -> None:
         self.append("hall/settings.py", settings)
 
-    def start_script(self, source: str) -> Program:
+    def start_script(self, source: str, **variables: str) -> Program:
         """Start *source* on the real cluster, with timeouts that no busy machine reaches."""
-        return self.machine.start("-c", PREAMBLE + source, peers=self.peers)
+        return self.machine.start("-c", PREAMBLE + source, **{"peers": self.peers} | variables)
 
     def run_script(self, source: str) -> str:
         return self.start_script("store.get('up')\n" + source).finish()

@@ -1,6 +1,7 @@
-"""A Celery worker gets the errors with which the proxy answers in a long outage."""
+"""Celery's broker and results, and the channel layer."""
 
 import pytest
+from tests.live.join_harness import SECRET
 
 pytestmark = pytest.mark.live
 
@@ -20,15 +21,147 @@ def fail_once(owner, name, error):
     setattr(owner, name, fail)
 
 fail_once(Channel, "_brpop_start", redis.exceptions.ClusterDownError("not done"))
-fail_once(QoS, "append", redis.ResponseError("UNKNOWN no server has answered"))
+fail_once(QoS, "append", redis.connection.DefaultParser.parse_error({reply!r}))
+"""
+SETTINGS = """
+CELERY_RESULT_BACKEND = "multipaxos.django.results:Backend"
+CHANNEL_LAYERS = {"default": {"BACKEND": "multipaxos.django.channels.ChannelLayer"}}
+MULTIPAXOS_CACHE_MIB = 0.1
+"""
+CHORD_TASKS = """
+import time
+
+@app.task
+def square(number):
+    print(f"squaring {number}")
+    while number == 2 and not os.path.exists("killed"):
+        time.sleep(0.05)
+    return number**2
+
+@app.task
+def total(numbers):
+    return sum(numbers)
+"""
+CHAT = """
+from channels.layers import get_channel_layer
+
+async def chat():
+    layer = get_channel_layer()
+    me = await layer.new_channel()
+    await layer.group_add("room", me)
+    print("joined")
+    heard = []
+    for step in ("ready", "killed"):
+        while not os.path.exists(step):
+            await asyncio.sleep(0.05)
+        for number in range(20):
+            cache.set(f"{me}/{step}/{number}", "x" * 20_000)
+            await layer.group_send("room", dict(type="say", text=f"{me} {step} {number}"))
+        heard += [(await layer.receive(me))["text"] for _ in range(40)]
+        print("heard", len(set(heard)))
+
+asyncio.run(chat())
+"""
+CHORD = """
+from celery import chord
+from hall.tasks import square, total
+result = chord(square.s(number) for number in range(4))(total.s())
+print("total:", result.get(timeout=100))
+"""
+PRIVATE_TESTS = """
+from asgiref.sync import async_to_sync
+from channels.layers import get_channel_layer
+from hall.tasks import app
+
+class First(TestCase):
+    def test_first(self):
+        self.assertEqual(app.AsyncResult("id").state, "PENDING")
+        app.backend.mark_as_done("id", 7)
+        layer = get_channel_layer()
+        async_to_sync(layer.send)("room", dict(type=self.id()))
+        async_to_sync(layer.send)("room", dict(type="left over"))
+        self.assertEqual(async_to_sync(layer.receive)("room"), dict(type=self.id()))
+
+    test_second = test_first
+
+class Second(First):
+    pass
 """
 
 
-def test_a_worker_continues_and_keeps_the_task_that_it_has_taken(project):
-    project.append("hall/tasks.py", FAIL_ONCE)
+@pytest.mark.parametrize("reply", ["UNKNOWN no server has answered", "CLUSTERDOWN not done"])
+def test_a_worker_continues_and_keeps_the_task_that_it_has_taken(project, reply):
+    project.append("hall/tasks.py", FAIL_ONCE.format(reply=reply))
     worker = project.start("celery --app hall.tasks worker --concurrency 1", peers=project.peers)
 
     project.run_script("from hall.tasks import send_ticket; send_ticket.delay('1A', 'Ada')")
 
     worker.wait_for("ticket: 1A for Ada")
     assert worker.printed.count("outage in") == 2
+
+
+def test_a_chat_and_a_chord_go_on_through_a_killed_master_and_a_full_cache(project):
+    project.configure(SETTINGS)
+    project.append("hall/tasks.py", CHORD_TASKS)
+    machine = project.machine
+    entries = [f"127.0.0.1:{machine.free_port()}" for _ in range(3)]
+    a, b, c = (
+        {"peers": " ".join(entries), "secret": SECRET, "me": entry, "state_dir": directory}
+        for entry, directory in zip(entries, "abc", strict=True)
+    )
+    worker = project.start("celery --app hall.tasks worker --concurrency 2", **c)
+    chats = [project.start_script(CHAT, **replica) for replica in (a, b)]
+    for chat in chats:
+        chat.wait_for("joined")
+    (machine.folder / "ready").touch()
+    chord = project.start_script(CHORD, **a)
+    worker.wait_for("squaring 2")
+    for chat in chats:
+        chat.wait_for("heard 40")
+
+    master = (
+        project.start_script(
+            "wait_until(lambda: store.status()['master'])\nprint(store.status()['master'])", **a
+        )
+        .finish()
+        .split()[-1]
+    )
+    (state_file,) = machine.folder.glob(f"[abc]/{master}.lock")
+    machine.kill_server(state_file.parent.name)
+    (machine.folder / "killed").touch()
+
+    assert "total: 14" in chord.finish()
+    assert "hostname" not in worker.printed
+    assert all("heard 80" in chat.finish() for chat in chats)
+
+
+@pytest.mark.parametrize("option", ["", "--parallel 2"])
+def test_tests_of_channels_and_results_stay_private(project, option):
+    project.configure(SETTINGS)
+    project.append("test_hall.py", PRIVATE_TESTS)
+
+    printed = project.start(f"python manage.py test {option}", peers=project.peers).finish()
+
+    assert "Ran 6 tests" in printed
+    assert not (project.machine.folder / ".multipaxos").exists()
+
+
+def test_nothing_joins_before_it_sends(project):
+    project.configure(SETTINGS + "CELERY_TASK_ALWAYS_EAGER = True")
+    project.append("hall/tasks.py", CHORD_TASKS)
+
+    project.start("python manage.py check --fail-level WARNING").finish()
+    project.start("celery --app hall.tasks report").finish()
+    project.start_script(
+        """
+from celery import chord
+from channels.layers import get_channel_layer
+from hall.tasks import square, total
+get_channel_layer()
+assert square.delay(3).get() == square.apply([3]).get() == square(3) == 9
+assert chord([square.s(1), square.s(3)])(total.s()).get() == 10
+""",
+        peers="",
+    ).finish()
+
+    assert "set MULTIPAXOS_PEERS" in project.run_failing("celery --app hall.tasks worker")

@@ -9,20 +9,6 @@ MULTIPAXOS_CACHE_MIB = 1
 CACHES["pages"] = CACHES["default"] | {"LOCATION": "pa*"}
 CACHES["prefixed"] = CACHES["default"] | {"KEY_PREFIX": "shop"}
 """
-OUTAGE = """
-import contextlib, glob
-
-@contextlib.contextmanager
-def outage():
-    (lock_file,) = glob.glob(".multipaxos/localhost*.lock")
-    server = int(open(lock_file).read().split()[0])
-    os.kill(server, signal.SIGSTOP)
-    circuit_breaker.breaker.store.timeout_seconds = sessions._store.timeout_seconds = 0.2
-    yield
-    circuit_breaker.breaker.store.timeout_seconds = sessions._store.timeout_seconds = 100
-    os.kill(server, signal.SIGCONT)
-    wait_until(lambda: not circuit_breaker.breaker.is_open)
-"""
 
 
 def test_values_counters_and_timeouts_work_without_a_proxy(project):
@@ -88,48 +74,6 @@ store.set_rule("quota_mib", 1)
 cache.set("a", "x" * 2**21, timeout=None)
 assert cache.set_many({"small": 1, "b": "x" * 2**21}, timeout=None)
 assert cache.get_many("abc") == {"c": "old"}
-""")
-
-
-@pytest.mark.parametrize("stale_keys_max, survivors", [(100, {"c": "old"}), (1, {})])
-def test_an_outage_drops_sets_and_their_keys_are_deleted_later(project, stale_keys_max, survivors):
-    printed = project.run_script(f"""{OUTAGE}
-circuit_breaker.STALE_KEYS_MAX = {stale_keys_max}
-cache.set_many(dict.fromkeys("abc", "old"))
-with outage():
-    assert cache.get("a") is None
-    # No further call may wait for the cluster.
-    circuit_breaker.breaker.store.timeout_seconds = 1000
-    cache.set("a", "new")
-    assert cache.set_many(dict(b="new")) == ["b"]
-    assert (cache.get_or_set("c", "new"), cache.get_many("abc")) == ("new", dict())
-    circuit_breaker.TIMEOUT_SECONDS = 0.1
-    for call in (lambda key: cache.add(key, 1), cache.incr, cache.delete, cache.touch):
-        with raises(ClientError, "."):
-            call("c")
-assert cache.get_many("abc") == {survivors}
-""")
-
-    assert "dropped a set of 'django-cache///:1:a'" in printed
-
-
-def test_a_visitor_keeps_the_session_through_an_outage(project):
-    project.configure("ALLOWED_HOSTS = ['*']; MULTIPAXOS_WEB_SCHEDULES = False")
-    project.append(
-        "hall/urls.py", "urlpatterns += [path('me', lambda r: JsonResponse({**r.session}))]"
-    )
-
-    project.run_script(f"""{OUTAGE}
-from django.test import Client
-client = Client(raise_request_exception=False)
-session = client.session
-session["who"] = "Ada"
-session.save()
-assert store.exists("multipaxos/database-14:multipaxos-claim")
-with outage():
-    response = client.get("/me")
-    assert (response.status_code, len(response.cookies)) == (500, 0)
-assert client.get("/me").json() == dict(who="Ada")
 """)
 
 

@@ -128,3 +128,37 @@ def test_a_test_file_that_runs_itself_is_refused(project):
 
     assert "would reach real data" in printed
     assert not (project.machine.folder / ".multipaxos").exists()
+
+
+FROZEN_TESTS = """
+import datetime, freezegun, time_machine
+from django.contrib.auth.models import User
+from django.core.cache import cache
+from django.test import TestCase
+
+class Frozen(TestCase):
+    def use_the_cluster(self):
+        with cache.lock("a"):
+            self.assertTrue(cache.add("a", 1))
+        self.client.force_login(User.objects.create(username="ada"))
+        self.assertIn("_auth_user_id", self.client.session)
+
+    test_1_frozen = {freeze}(use_the_cluster)
+    test_2_in_real_time = use_the_cluster
+"""
+
+
+@pytest.mark.parametrize(
+    "command, freeze",
+    [
+        (MANAGE, "freezegun.freeze_time('2020-01-01')"),
+        ("pytest --ds hall.settings", "freezegun.freeze_time('2040-01-01')"),
+        (MANAGE, "time_machine.travel(0, tick=False)"),
+    ],
+)
+def test_the_first_test_may_freeze_the_time(project, command, freeze):
+    (project.machine.folder / "test_hall.py").write_text(FROZEN_TESTS.format(freeze=freeze))
+
+    printed = project.start(command).finish()
+
+    assert "Ran 2 tests" in printed or "2 passed" in printed

@@ -1,11 +1,14 @@
-"""Which processes join the cluster and run schedules, and what they say about wrong settings."""
+"""Which processes join the cluster, and what they say about wrong settings."""
+
+import socket
 
 import pytest
-from tests.live.join_harness import http_post, poll_until
+from tests.live.join_harness import SECRET, http_post, poll_until
 
 pytestmark = pytest.mark.live
 
 CACHE = {"BACKEND": "multipaxos.django.Cache"}
+LAYER = {"BACKEND": "multipaxos.django.channels.ChannelLayer"}
 WRONG_SETTINGS = [
     ({}, ""),
     ({"MULTIPAXOS_CACHE_MIB": "64"}, "E001"),
@@ -16,6 +19,9 @@ WRONG_SETTINGS = [
     ({"SESSION_ENGINE": "django.contrib.sessions.backends.cache"}, "E004"),
     ({"CELERY_BROKER_URL": "redis://"}, "E006"),
     ({"SESSION_ENGINE": "multipaxos.django.session"}, "E007"),
+    ({"CELERY_RESULT_BACKEND": "multipaxos.django.result:Backend"}, "E007"),
+    ({"CHANNEL_LAYERS": {"default": {"BACKEND": "multipaxos.django.ChannelLayer"}}}, "E007"),
+    ({"CHANNEL_LAYERS": {"default": LAYER | {"CONFIG": {"hosts": ["redis://"]}}}}, "E008"),
     ({"MIDDLEWARE": []}, "W001"),
     ({"MULTIPAXOS_PEERS": "localhost"}, "W004"),
     ({"MULTIPAXOS_CACHE_MB": 1}, "W004"),
@@ -23,20 +29,6 @@ WRONG_SETTINGS = [
     ({"CACHES": {"default": CACHE | {"LOCATION": "redis://old"}}}, "W006"),
     ({"CACHES": {"default": CACHE, "other": CACHE}}, "W007"),
 ]
-SLOW_JOB = """
-import os, time
-from django.db import connection
-
-runs = []
-
-@schedule(key="slow", every_seconds=0.1)
-def slow(due, token):
-    print("was connected:", connection.connection is not None)
-    runs.append(User.objects.count())
-    while len(runs) == 2 and not os.path.exists("finish"):
-        time.sleep(0.05)
-    print("finished", len(runs))
-"""
 
 
 def test_build_steps_need_no_variables_and_add_no_migration(project):
@@ -65,20 +57,6 @@ for wrong, code in {WRONG_SETTINGS}:
         found = [(message.id[-4:], message.is_serious()) for message in check_settings()]
     assert found == [(code, code < "W")] * bool(code), (wrong, found)
 """).finish()
-
-
-@pytest.mark.parametrize(
-    "declaration, problem",
-    [
-        ("schedule(key='report', every_seconds=1)(report)", "two schedules have the key 'report'"),
-        ("schedule(key='job', every_seconds=1)(lambda: 0)", "must take the arguments (due, token)"),
-        ("schedule(key='job', cron='nightly')(report)", "the schedule 'job' is invalid"),
-    ],
-)
-def test_the_checks_name_a_wrong_schedule(project, declaration, problem):
-    project.append("hall/schedules.py", declaration)
-
-    assert problem in project.run_failing("python manage.py check").partition("E005")[2]
 
 
 def test_each_part_raises_without_the_app(project):
@@ -141,27 +119,64 @@ def test_a_project_without_the_admin_works_under_asgi(project):
     web.wait_for("report: 1 sold")
 
 
-def test_a_cron_expression_is_in_the_time_zone_of_the_project(project):
-    project.configure("TIME_ZONE = 'Asia/Tokyo'")
+@pytest.mark.parametrize("option", ["", "--noreload"])
+def test_runserver_without_the_variables_says_only_what_to_set(project, option):
+    printed = project.run_failing(f"python manage.py runserver {option} 8000")
 
-    project.run_script("""
-from multipaxos.django import jobs, schedule
-schedule(key="local", cron="30 2 * * *")(print)
-schedule(key="utc", cron="30 2 * * *", zone="UTC")(print)
-due_ms = {key: job.recipe._due_times.first_after(0) for key, job in jobs._declarations.items()}
-assert due_ms == {"local": 17.5 * 3600_000, "utc": 2.5 * 3600_000}, due_ms
-""")
+    assert "set MULTIPAXOS_PEERS" in printed
+    assert "Traceback" not in printed
 
 
-def test_runschedules_closes_connections_and_finishes_its_job_at_sigterm(project):
-    project.append("hall/schedules.py", SLOW_JOB)
+def test_a_second_project_on_the_same_port_fails_with_the_port_and_its_directory(project):
+    port = project.peers.partition(":")[2]
+
+    with socket.create_server(("127.0.0.1", int(port))):
+        command = project.start_script("cache.set('a', 1)")
+        printed = project.run_failing("python manage.py runserver 8000", peers=project.peers)
+        assert command.process.wait() != 0
+
+    for output in (printed, command.printed):
+        assert f"port {port} is in use" in output
+        assert str(project.machine.folder / ".multipaxos") in output
+
+
+def test_a_project_waits_for_the_server_of_a_project_that_has_just_ended(project):
+    project.run_script("")
+
+    project.start_script("assert cache.add('a', 1)", state_dir="other").finish()
+
+
+def test_two_voters_get_a_warning_from_the_check_the_log_and_status(project):
+    entries = [f"127.0.0.1:{project.machine.free_port()}" for _ in range(2)]
+    a, b = (
+        {"peers": " ".join(entries), "secret": SECRET, "me": entry, "state_dir": directory}
+        for entry, directory in zip(entries, "ab", strict=True)
+    )
+    voters = [
+        project.start_script("store.get('up'); print('is up'); time.sleep(1000)", **replica)
+        for replica in (a, b)
+    ]
+    for voter in voters:
+        voter.wait_for("is up")
+
+    check = project.start("python manage.py check --deploy", **a).finish()
+    status = project.start("multipaxos status --timeout 60", **a).finish()
+
+    for output in (voters[0].printed, check, status):
+        assert " ".join(output.split()).count("add a third replica to MULTIPAXOS_PEERS") == 1
+
+
+@pytest.mark.parametrize("preload", ["", "--preload"])
+@pytest.mark.parametrize("worker_class", ["sync", "gthread", "gevent", "asgi"])
+def test_an_orderly_stop_prints_no_traceback(project, worker_class, preload):
     project.start("python manage.py migrate").finish()
-    runner = project.start("python manage.py runschedules", peers=project.peers)
-    runner.wait_for("was connected", times=2)
+    module = "hall.asgi" if worker_class == "asgi" else "hall.wsgi"
+    command = f"gunicorn {module} --bind 127.0.0.1:8000 --workers 2 -k {worker_class} {preload}"
+    web = project.start(command, peers=project.peers)
+    poll_until(lambda: http_post(project.port, "/seats/7F", '{"who": "Ada"}'))
+    poll_until(lambda: http_post(project.port, "/export"))
+    web.wait_for("report: 1 sold")
 
-    runner.process.terminate()
-    runner.wait_for("Stopping")
-    (project.machine.folder / "finish").touch()
+    web.process.terminate()
 
-    assert "finished 2" in runner.finish()
-    assert "True" not in runner.printed
+    assert "Traceback" not in web.finish().partition("Handling signal: term")[2]

@@ -1,0 +1,76 @@
+"""
+Finds out that the cluster is out, so that requests fail at once instead of occupying web workers.
+
+A *silence* begins with a call that times out, if no other call was answered meanwhile. Any answer
+ends it, and threads keep asking for one. After five seconds, the silence counts as an outage. A
+failover is shorter, and a slow cluster answers some calls.
+"""
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+from multipaxos.client import ClientError, NotReachableError, Value
+from multipaxos.system.clock import boot_seconds
+from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
+
+OUTAGE_SECONDS = 5.0
+PROBE_TIMEOUTS_SECONDS = (1.5, 5.0)
+"""One thread soon moves on from a frozen server. The other can still reach a slow cluster."""
+RETRY_SECONDS = 0.1
+
+
+@dataclass(eq=False)
+class _Silence:
+    began_at: float
+    reason: str
+
+
+class OutageDetector:
+    """Watches the calls of one process. *probe* is a store that no other code uses."""
+
+    def __init__(self, probe: Value) -> None:
+        self.answer_count = 0
+        self._probe = probe
+        self._silences: dict[int, _Silence] = {}
+        """The current silence, by process id. A forked child has none of its parent's threads."""
+
+    def raise_if_out(self) -> None:
+        """Raise NotReachableError during an outage."""
+        if silence := self._silences.get(os.getpid()):
+            seconds = boot_seconds() - silence.began_at
+            if seconds >= OUTAGE_SECONDS:
+                raise NotReachableError(
+                    f"the cluster has not answered for {seconds:.0f} s: {silence.reason}"
+                )
+
+    def record_answer(self) -> None:
+        """Record that the cluster has answered a call."""
+        self.answer_count += 1
+        self._silences.pop(os.getpid(), None)
+
+    def record_timeout(self, seconds: float, reason: str) -> None:
+        """Record that a call has waited for *seconds*, in which no call was answered."""
+        new_silence = _Silence(boot_seconds() - seconds, reason)
+        # If two threads get here at once, setdefault gives both the same silence.
+        silence = self._silences.setdefault(os.getpid(), new_silence)
+        silence.began_at = min(silence.began_at, new_silence.began_at)
+        if silence is new_silence:
+            sleep = gevent_safe_sleep_function()
+            with suppress(RuntimeError):  # Python is exiting.
+                for timeout_seconds in PROBE_TIMEOUTS_SECONDS:
+                    start_daemon(partial(self._await_answer, silence, timeout_seconds, sleep))
+
+    def _await_answer(
+        self, silence: _Silence, timeout_seconds: float, sleep: Callable[[float], object]
+    ) -> None:
+        while self._silences.get(os.getpid()) is silence:
+            try:
+                self._probe.exists("", timeout_seconds=timeout_seconds)
+            except ClientError as error:
+                silence.reason = str(error)
+                sleep(RETRY_SECONDS)
+            else:
+                self.record_answer()

@@ -1,0 +1,61 @@
+"""Tells a project on a laptop that another project's server, or another program, has its ports."""
+
+import errno
+import socket
+import time
+
+from multipaxos.configuration.address import ConfigError
+from multipaxos.joining.api import supervisors
+from multipaxos.joining.background import LINGER_SECONDS
+from multipaxos.joining.directory import ByteLocks
+from multipaxos.joining.peer_list import PEER_PORT_OFFSET, Entry
+from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, JoinSettings, is_isolated
+from multipaxos.system.clock import boot_seconds
+
+WAIT_SECONDS = LINGER_SECONDS + 2
+"""The server of a project that has just ended keeps its ports for a while."""
+POLL_SECONDS = 0.2
+
+
+def await_free_ports(settings: JoinSettings) -> None:
+    """
+    Before ``join``, wait until the lone local server runs, or could start.
+
+    Raises ConfigError if its ports stay taken. Other clusters are not checked, because they can
+    work without this replica's server.
+    """
+    if not settings.is_local_only or settings.is_server_disabled or is_isolated():
+        return
+    if settings.directory.resolve() in supervisors:
+        return  # This process has joined, and must not open the lock file twice.
+    locks = ByteLocks(settings.directory)
+    try:
+        locks.open()
+    except OSError:
+        return  # The supervisor reports that.
+    (entry,) = settings.entries
+    deadline = boot_seconds() + WAIT_SECONDS
+    while not locks.has_server() and (port := _taken_port(entry)):
+        if boot_seconds() >= deadline:
+            raise ConfigError(_advice(settings, entry, port))
+        time.sleep(POLL_SECONDS)
+
+
+def _taken_port(entry: Entry) -> int | None:
+    for port in (entry.port, entry.port + PEER_PORT_OFFSET):
+        try:
+            socket.create_server((entry.host, port)).close()
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                return port
+    return None
+
+
+def _advice(settings: JoinSettings, entry: Entry, taken_port: int) -> str:
+    other_entry = Entry(entry.host, entry.port + 1)
+    return (
+        f"port {taken_port} is in use, and not by the server of the directory "
+        f"{settings.directory}. If this project runs already, start from the same folder, or set "
+        f"{ENVIRONMENT_VARIABLES['directory']} to its directory. Give a second project a port of "
+        f"its own, as in {ENVIRONMENT_VARIABLES['peers']}={other_entry}"
+    )

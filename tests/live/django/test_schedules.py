@@ -1,0 +1,161 @@
+"""Where declared jobs run, and how their mistakes and failures are reported."""
+
+import pytest
+from tests.live.join_harness import http_post, poll_until
+
+pytestmark = pytest.mark.live
+
+SLOW_JOB = """
+import os, time
+from django.db import connection
+
+runs = []
+
+@schedule(key="slow", every_seconds=0.1)
+def slow(due, token):
+    print("was connected:", connection.connection is not None)
+    runs.append(User.objects.count())
+    while len(runs) == 2 and not os.path.exists("finish"):
+        time.sleep(0.05)
+    print("finished", len(runs))
+"""
+MISPLACED_JOB = """
+from multipaxos.django import schedule
+
+@schedule(key="misplaced", every_seconds=0.1)
+def job(due, token):
+    print("the misplaced job runs")
+"""
+FLAKY_JOB = """
+from multipaxos.django import store
+
+@schedule(key="flaky", every_seconds=0.1)
+def flaky(due, token):
+    run = store.increment("runs")
+    print(f"run {run} begins")
+    if run in (2, 3, 4, 6):
+        raise OSError(f"trouble in run {run}")
+"""
+OTHER_MIDDLEWARE = """
+def as_function(get_response):
+    return lambda request: get_response(request)
+"""
+
+
+@pytest.mark.parametrize(
+    "declaration, problem",
+    [
+        ("schedule(key='report', every_seconds=1)(report)", "two schedules have the key 'report'"),
+        ("schedule(key='job', every_seconds=1)(lambda: 0)", "must take the arguments (due, token)"),
+        ("schedule(key='job', cron='nightly')(report)", "the schedule 'job' is invalid"),
+    ],
+)
+def test_the_checks_name_a_wrong_schedule(project, declaration, problem):
+    project.append("hall/schedules.py", declaration)
+
+    assert problem in project.run_failing("python manage.py check").partition("E005")[2]
+
+
+def test_a_cron_expression_is_in_the_time_zone_of_the_project(project):
+    project.configure("TIME_ZONE = 'Asia/Tokyo'")
+
+    project.run_script("""
+from multipaxos.django import jobs, schedule
+schedule(key="local", cron="30 2 * * *")(print)
+schedule(key="utc", cron="30 2 * * *", zone="UTC")(print)
+due_ms = {key: job.recipe._due_times.first_after(0) for key, job in jobs._declarations.items()}
+assert due_ms == {"local": 17.5 * 3600_000, "utc": 2.5 * 3600_000}, due_ms
+""")
+
+
+def test_runschedules_closes_connections_and_finishes_its_job_at_sigterm(project):
+    project.append("hall/schedules.py", SLOW_JOB)
+    project.start("python manage.py migrate").finish()
+    runner = project.start("python manage.py runschedules", peers=project.peers)
+    runner.wait_for("was connected", times=2)
+
+    runner.process.terminate()
+    runner.wait_for("Stopping")
+    (project.machine.folder / "finish").touch()
+
+    assert "finished 2" in runner.finish()
+    assert "True" not in runner.printed
+
+
+def test_a_job_that_only_the_views_import_is_named_by_the_check_and_the_log(project):
+    project.append("hall/tasks.py", MISPLACED_JOB)
+
+    checked = project.run_failing("python manage.py check --fail-level WARNING")
+    web = project.start("gunicorn hall.wsgi --bind 127.0.0.1:8000", peers=project.peers)
+    poll_until(lambda: http_post(project.port, "/export"))
+
+    assert "W009) The job 'misplaced' may never run" in checked
+    web.wait_for("The job 'misplaced' may never run")
+
+
+@pytest.mark.parametrize(
+    "module, line",
+    [
+        ("schedules", "from hall import tasks"),
+        ("schedules", "from hall.tasks import job"),
+        ("models", "import hall.tasks"),
+    ],
+)
+def test_a_job_that_is_imported_at_the_start_runs_without_a_warning(project, module, line):
+    project.append("hall/tasks.py", MISPLACED_JOB)
+    project.append(f"hall/{module}.py", line)
+
+    # The views come first, as they may in Django's checks.
+    project.start_script("""
+import hall.urls
+django.core.management.call_command("check", fail_level="WARNING")
+""").finish()
+    web = project.start("gunicorn hall.wsgi --bind 127.0.0.1:8000", peers=project.peers)
+
+    web.wait_for("the misplaced job runs")
+    assert "may never run" not in web.printed
+
+
+@pytest.mark.parametrize(
+    "later_middleware", [[], ["hall.shared.as_function", "django.middleware.gzip.GZipMiddleware"]]
+)
+def test_a_command_that_renders_pages_neither_joins_nor_runs_jobs(project, later_middleware):
+    project.append("hall/shared.py", OTHER_MIDDLEWARE)
+    project.configure(f"ALLOWED_HOSTS = ['*']; MIDDLEWARE += {later_middleware}")
+
+    # Without variables, joining would raise.
+    project.start_script(
+        """
+from django.core.asgi import get_asgi_application
+from django.core.handlers.base import BaseHandler
+from django.core.wsgi import get_wsgi_application
+from django.test import AsyncClient, Client
+assert Client().get("/admin/login/").status_code == 200
+assert asyncio.run(AsyncClient().get("/admin/login/")).status_code == 200
+BaseHandler().load_middleware()
+for web_server in (get_wsgi_application, get_asgi_application):
+    with raises(django.core.exceptions.ImproperlyConfigured, "set MULTIPAXOS_PEERS"):
+        web_server()
+""",
+        peers="",
+    ).finish()
+
+
+def test_only_the_first_failure_after_a_success_is_mailed_whichever_process_has_it(project):
+    project.append("hall/schedules.py", FLAKY_JOB)
+    project.configure("""
+DEBUG = False
+ADMINS = [("Ada", "ada@example.org")]
+EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
+""")
+    project.start("python manage.py migrate").finish()
+
+    runners = [project.start("python manage.py runschedules", peers=project.peers) for _ in "ab"]
+
+    def printed():
+        return "".join(runner.printed for runner in runners)
+
+    poll_until(lambda: "run 7 begins" in printed())
+    mails = printed().split("Subject: [Django] ERROR: The job 'flaky'")[1:]
+    errors = sorted(mail.partition("OSError")[2].split("trouble in run ")[1][0] for mail in mails)
+    assert errors == ["2", "6"]
