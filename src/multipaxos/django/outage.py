@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from multipaxos.client import ClientError, NotReachableError, Value
+from multipaxos.joining.clients import find_working_server
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
 
@@ -68,7 +69,7 @@ class OutageDetector:
     ) -> None:
         while self._silences.get(os.getpid()) is silence:
             try:
-                self._probe.exists("", timeout_seconds=timeout_seconds)
+                find_working_server(self._probe, timeout_seconds)
             except ClientError as error:
                 silence.reason = str(error)
                 sleep(RETRY_SECONDS)

@@ -79,8 +79,18 @@ def open_database(
     assert joined._make_pool is not None, "join sets it"
     pool = joined._make_pool()
     pool.database = database
-    pool.servers.explain_outage = joined._pool.servers.explain_outage
+    # What one store has learned about the servers spares the others a wait for a frozen server.
+    pool.servers = joined._pool.servers
+    pool.route = joined._pool.route
     return Value(pool, timeout_seconds=timeout_seconds)
+
+
+def find_working_server(store: Value, timeout_seconds: float) -> None:
+    """Read from any server, which all databases' stores then try first. Raises ClientError."""
+    store.exists("", timeout_seconds=timeout_seconds)
+    servers = store._pool.servers
+    success_times = servers.last_success_at.copy()
+    servers.preferred = max(success_times, key=success_times.__getitem__)
 
 
 def database_bytes(store: Value, database: int) -> int:
