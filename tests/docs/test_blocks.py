@@ -232,6 +232,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "text output": check_python,
     "python file": check_live_python,
     "python join": check_live_python,  # Calls multipaxos.join; tests/live/test_join.py runs it.
+    "python settings": check_live_python,  # Optional; tests/live/django uses them.
     "python live": check_live_python,
     "text output live": check_python,
     "python embedded": check_live_python,  # Starts servers in its own process.

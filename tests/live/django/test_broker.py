@@ -1,7 +1,9 @@
 """Celery's broker and results, and the channel layer."""
 
 import pytest
+from tests.docs.documents import blocks_in
 from tests.live.join_harness import SECRET
+from tests.live.test_join_guide import DJANGO_GUIDE
 
 pytestmark = pytest.mark.live
 
@@ -23,11 +25,7 @@ def fail_once(owner, name, error):
 fail_once(Channel, "_brpop_start", redis.exceptions.ClusterDownError("not done"))
 fail_once(QoS, "append", redis.connection.DefaultParser.parse_error({reply!r}))
 """
-SETTINGS = """
-CELERY_RESULT_BACKEND = "multipaxos.django.results:Backend"
-CHANNEL_LAYERS = {"default": {"BACKEND": "multipaxos.django.channels.ChannelLayer"}}
-MULTIPAXOS_CACHE_MIB = 0.1
-"""
+(SETTINGS,) = (block.text for block in blocks_in(DJANGO_GUIDE) if block.kind == "python settings")
 CHORD_TASKS = """
 import time
 
@@ -101,7 +99,7 @@ def test_a_worker_continues_and_keeps_the_task_that_it_has_taken(project, reply)
 
 
 def test_a_chat_and_a_chord_go_on_through_a_killed_master_and_a_full_cache(project):
-    project.configure(SETTINGS)
+    project.configure(f"{SETTINGS}\nMULTIPAXOS_CACHE_MIB = 0.1")
     project.append("hall/tasks.py", CHORD_TASKS)
     machine = project.machine
     entries = [f"127.0.0.1:{machine.free_port()}" for _ in range(3)]
@@ -147,7 +145,7 @@ def test_tests_of_channels_and_results_stay_private(project, option):
 
 
 def test_nothing_joins_before_it_sends(project):
-    project.configure(SETTINGS + "CELERY_TASK_ALWAYS_EAGER = True")
+    project.configure(f"{SETTINGS}\nCELERY_TASK_ALWAYS_EAGER = True")
     project.append("hall/tasks.py", CHORD_TASKS)
 
     project.start("python manage.py check --fail-level WARNING").finish()
