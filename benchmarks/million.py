@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import ClassVar
 
 import click
-from immutables import Map
 from typing_extensions import override
+
+from multipaxos.machines.maps import Map
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 

@@ -102,12 +102,9 @@ put_pip_in() {
     "$venv/bin/python" -m ensurepip --default-pip >/dev/null
 }
 
-# Succeed if .venv's Python must build immutables, which has no wheel for Python 3.14, but cannot.
-lacks_compiler() {
-    "$venv/bin/python" -c '
-import os, shutil, sys, sysconfig
-header = os.path.join(sysconfig.get_path("include"), "Python.h")
-sys.exit(sys.version_info < (3, 14) or (os.path.exists(header) and shutil.which("cc") is not None))'
+# Succeed if .venv has immutables without its C extension, as older releases installed it. It is slow.
+has_slow_map() {
+    "$venv/bin/python" -c 'import immutables; print(immutables.Map.__module__)' 2>/dev/null | grep -qxF immutables.map
 }
 
 # Install the tested versions, verified by their hashes.
@@ -123,11 +120,6 @@ install_requirements() {
 }
 
 install_all() {
-    if lacks_compiler; then
-        # The part of immutables that is written in C only makes it faster. With "true" as the compiler it is
-        # left out, so the result must not be cached.
-        export CC=true PIP_NO_CACHE_DIR=1 UV_NO_CACHE=1
-    fi
     if get_uv && install_requirements; then
         return
     fi
@@ -153,5 +145,7 @@ if is_usable && describe | cmp -s - "$installed"; then
 fi
 
 trap 'exit 130' INT TERM
-is_usable || make_venv
+if ! is_usable || has_slow_map; then
+    make_venv
+fi
 install_project

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from multipaxos.embedding import BlockingReplicatedValue, NotRunningError, ReplicatedValue
     from multipaxos.errors import MultipaxosError
     from multipaxos.joining.api import join, join_async, redis_url
+    from multipaxos.machines.maps import Map
     from multipaxos.machines.state_machine import CommandForm, Failure, StateMachine
     from multipaxos.runtime.ports import NotStartedError, StorageError
 
@@ -60,6 +61,7 @@ __all__ = [
     "Config",
     "ConfigError",
     "Failure",
+    "Map",
     "Member",
     "MultipaxosError",
     "NotReachableError",
@@ -93,6 +95,7 @@ _DEFINING_MODULES = dict.fromkeys(__all__, "multipaxos.client") | {
     "Config": "multipaxos.configuration.config",
     "CommandForm": "multipaxos.machines.state_machine",
     "Failure": "multipaxos.machines.state_machine",
+    "Map": "multipaxos.machines.maps",
     "ConfigError": "multipaxos.configuration.config",
     "StorageError": "multipaxos.runtime.ports",
     "NotStartedError": "multipaxos.runtime.ports",

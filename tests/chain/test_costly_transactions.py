@@ -5,11 +5,11 @@ The limit must never change, because stored links of that version are replayed w
 """
 
 import pytest
-from immutables import Map
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import pack_transaction
 
 # The key-value state machine, wrapped to accept pipelines and transactions.

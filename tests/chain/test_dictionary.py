@@ -5,10 +5,10 @@ import re
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from immutables import Map
 from tests.runtime import generators
 
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import bytes_of, text_of, value_from_bytes
 from multipaxos.runtime.codec import value_bytes

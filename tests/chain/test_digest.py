@@ -1,12 +1,12 @@
 """Tests the digest, the checksum of all changes that servers compare to detect divergence."""
 
 import pytest
-from immutables import Map
 from tests.chain.support import CLUSTER_CONFIG, link_with_updates, make_request_id
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import DecidedLink, Snapshot, Update
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.maps import Map
 from multipaxos.machines.register import FirstRegister
 from multipaxos.machines.state_machine import Command, State, digest_after
 from multipaxos.runtime.storage.history import replay

@@ -3,11 +3,11 @@
 from typing import Any
 
 import pytest
-from immutables import Map
 
 from multipaxos.machines import find_machine
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.entries import ATTACHED
+from multipaxos.machines.maps import Map
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure, Result, apply_safely
 from multipaxos.machines.versions.definitions import with_durations

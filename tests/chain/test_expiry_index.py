@@ -3,11 +3,11 @@
 from random import Random
 
 import pytest
-from immutables import Map
 
 from multipaxos.chain import expiry_index
 from multipaxos.chain.expiry_index import ExpiryIndex
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.maps import Map
 
 
 def test_the_index_agrees_with_a_full_scan_of_the_state(monkeypatch: pytest.MonkeyPatch) -> None:

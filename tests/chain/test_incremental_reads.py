@@ -4,7 +4,6 @@ from collections.abc import Generator
 from typing import TypeVar
 
 import pytest
-from immutables import Map
 
 from multipaxos.machines import pipelines
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
@@ -15,6 +14,7 @@ from multipaxos.machines.keyspace.incremental_scan import (
     ScanIndex,
     sort_incrementally,
 )
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.texts.sizes import REPLY_TOO_LONG
 

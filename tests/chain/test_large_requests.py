@@ -5,7 +5,6 @@ from itertools import chain
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from immutables import Map
 from msgspec import Raw
 from tests.runtime.fake_sockets import envelope_from_a
 
@@ -17,6 +16,7 @@ from multipaxos.machines.collections import tree
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.databases import append_database
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import (
     LargeRequest,
     measure_if_large,

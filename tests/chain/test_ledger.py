@@ -4,7 +4,6 @@ from dataclasses import replace
 from typing import ClassVar
 
 import pytest
-from immutables import Map
 from tests.chain.support import (
     CLUSTER_CONFIG,
     LINK_0_WITHOUT_SETTINGS,
@@ -39,6 +38,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.databases import FlushChanges
 from multipaxos.machines.keyspace.quota import SHORT_VALUE_CHARACTERS_MAX
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result, changes_of

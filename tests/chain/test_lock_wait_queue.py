@@ -9,11 +9,11 @@ fencing tokens, ``k#token``, is never handed straight to a waiter.
 from typing import Any
 
 import pytest
-from immutables import Map
 
 from multipaxos.machines.declaring.command_parser import KEY_CHARACTERS_MAX
 from multipaxos.machines.dictionary import Dictionary, SecondDictionary
 from multipaxos.machines.keyspace.entries import ATTACHED
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Failure, apply_safely, changes_of
 
 NOW = 1000

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 
 import pytest
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.commands.expiry import TOO_MUCH_TO_WATCH
@@ -15,6 +14,7 @@ from multipaxos.machines.execution.running import NOT_ONLY_READS
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.json_values import fingerprint, result_from_json, result_to_json
 from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import (
     MALFORMED,
     commands_of,

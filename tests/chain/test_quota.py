@@ -6,7 +6,6 @@ from typing import Any, ClassVar
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from immutables import Map
 from tests.chain.support import CLUSTER_CONFIG, applied_commands, link_with_updates, make_request_id
 from typing_extensions import override
 
@@ -23,6 +22,7 @@ from multipaxos.machines.keyspace.quota import (
     measure_state,
     size_of,
 )
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import pack_conditional_transaction, pack_pipeline
 from multipaxos.machines.state_machine import (
     Command,

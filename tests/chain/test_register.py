@@ -3,7 +3,6 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from immutables import Map
 from tests.chain.support import (
     INITIAL_MEMBERS,
     LINK_0_WITHOUT_SETTINGS,
@@ -17,6 +16,7 @@ from multipaxos.chain.links import Snapshot, Update
 from multipaxos.machines.charter import first_charter_command
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.maps import Map
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import (
     Command,

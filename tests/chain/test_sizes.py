@@ -6,7 +6,6 @@ from collections.abc import Sequence
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from immutables import Map
 from tests.chain.support import CLUSTER_CONFIG, link_with_updates, make_request_id
 
 from multipaxos.chain.ledger import apply_link
@@ -15,6 +14,7 @@ from multipaxos.client import UnknownOutcomeError
 from multipaxos.client.calls import result_or_raise
 from multipaxos.machines import find_machine
 from multipaxos.machines.json_values import result_to_json
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts.sizes import REPLY_TOO_LONG, RESULT_TOO_LARGE, fits_message

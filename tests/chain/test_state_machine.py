@@ -5,7 +5,6 @@ from enum import StrEnum
 from typing import Any, ClassVar, NamedTuple
 
 import pytest
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.dictionary import Dictionary
@@ -17,6 +16,7 @@ from multipaxos.machines.json_values import (
     result_to_json,
     to_json_value,
 )
+from multipaxos.machines.maps import Map
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import (
     Change,

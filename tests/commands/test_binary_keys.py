@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 from harness.virtual.request_paths import SimulatedStore
-from immutables import Map
 from tests.commands.test_request_paths import REQUEST_PATHS
 
 from multipaxos.chain.ledger import apply_link
@@ -23,6 +22,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.entries import ATTACHED, as_entries
 from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
 from multipaxos.machines.keyspace.quota import size_of
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import pack_conditional_transaction
 from multipaxos.machines.texts import BASE64_PREFIX, escapes, text_of, value_from_bytes
 from multipaxos.machines.versions.conversions import VERSION_SWITCHED

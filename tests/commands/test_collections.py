@@ -12,7 +12,6 @@ from typing import Any, ClassVar
 import hiredis
 import pytest
 from harness.virtual.request_paths import SimulatedStore
-from immutables import Map
 
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import CommandConfig, ConnectionState, Propose
@@ -30,6 +29,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed_machine import COMMANDS, RANDOM_COMMANDS
 from multipaxos.machines.keyspace import cost
 from multipaxos.machines.keyspace.keyspace import WRONG_TYPE
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import text_of
 

@@ -6,7 +6,6 @@ expiries. No other write with an expiry may take it.
 """
 
 import pytest
-from immutables import Map
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.applying import sized_state_after
@@ -14,6 +13,7 @@ from multipaxos.machines.keyspace.entries import ATTACHED, Entry, Expiry
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
 from multipaxos.machines.keyspace.quota import SHORT_VALUE_CHARACTERS_MAX, measure_state
+from multipaxos.machines.maps import Map
 
 NOW, EXPIRY_TIME = 8, 9
 

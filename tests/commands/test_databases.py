@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 from harness.virtual.clients import Client
 from harness.virtual.cluster import Cluster
-from immutables import Map
 
 from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.machines import script_keyspace
@@ -23,6 +22,7 @@ from multipaxos.machines.keyspace.flat_view import (
     flatten_databases,
 )
 from multipaxos.machines.keyspace.quota import MIB, measure_state, size_of
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import (
     expect_result,
     expect_value,

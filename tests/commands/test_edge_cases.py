@@ -4,7 +4,6 @@ from typing import Any
 
 import pytest
 from harness.virtual.request_paths import SimulatedStore
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.declaring.command_parser import SYNTAX_ERROR
@@ -13,6 +12,7 @@ from multipaxos.machines.execution.arguments import decode_command
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.keyspace.quota import MIB
+from multipaxos.machines.maps import Map
 from multipaxos.machines.register import FirstRegister
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.versions.definitions import with_durations

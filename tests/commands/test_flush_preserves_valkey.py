@@ -4,7 +4,6 @@ from random import Random
 
 import pytest
 from harness.virtual.cluster import Cluster
-from immutables import Map
 from tests.commands.test_databases import (
     HELD_LOCK_VALUE,
     connect_to_database,
@@ -17,6 +16,7 @@ from multipaxos.machines.execution.applying import apply_within_quota
 from multipaxos.machines.execution.flushes import flush_changes
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.valkey.stored_format import LogHead, encode_head
 

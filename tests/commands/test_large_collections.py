@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 from harness.virtual.cluster import Cluster
-from immutables import Map
 from tests.commands.test_pages import apply_change, assert_no_page_is_leaked
 from tests.runtime import saves
 
@@ -37,6 +36,7 @@ from multipaxos.machines.keyspace.pages import (
     key_count,
 )
 from multipaxos.machines.keyspace.quota import is_over_quota, measure_state
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Failure, changes_of
 from multipaxos.runtime.codec.chunked_json import to_json
 from multipaxos.runtime.operations.restore import load_backup

@@ -1,7 +1,6 @@
 """The cost limit and the chunked sorting of large Redis commands, with lowered thresholds."""
 
 import pytest
-from immutables import Map
 
 from multipaxos.machines import chunking
 from multipaxos.machines.dictionary import Dictionary
@@ -9,6 +8,7 @@ from multipaxos.machines.execution.applying import apply_within_quota
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.cost import TOO_COSTLY, CostMeter
 from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.maps import Map
 
 
 def test_a_single_command_over_the_cost_limit_changes_nothing(

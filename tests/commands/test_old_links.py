@@ -5,11 +5,11 @@ from typing import ClassVar
 
 import pytest
 from harness.virtual.cluster import Cluster
-from immutables import Map
 from tests.commands.replay import replay
 
 from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.machines.dictionary import Dictionary, SecondDictionary, ThirdDictionary
+from multipaxos.machines.maps import Map
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import CommandForm, Failure
 from multipaxos.machines.texts import BASE64_PREFIX, value_from_bytes

@@ -8,7 +8,6 @@ from random import Random
 from typing import Any
 
 import pytest
-from immutables import Map
 from tests.chain.support import applied_commands
 from tests.commands.replay import result_as_json
 from tools.fuzz.pythons import LINKS_PER_CHAIN, links
@@ -29,6 +28,7 @@ from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
 from multipaxos.machines.keyspace.packing import packed_entry
 from multipaxos.machines.keyspace.pages import HEADER_PREFIX, PAGE_PREFIX
 from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import PackedText, unpack
 from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.state_machine import Command, Result, State, changes_of

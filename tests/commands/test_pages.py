@@ -7,7 +7,6 @@ from typing import Any
 from zlib import crc32
 
 import pytest
-from immutables import Map
 
 from multipaxos.machines.collections import data_types, tree
 from multipaxos.machines.collections.data_types import Hash, List, Set, SortedSet
@@ -25,6 +24,7 @@ from multipaxos.machines.keyspace.pages import (
     key_count,
 )
 from multipaxos.machines.keyspace.quota import size_of
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import CommandFailedError
 from multipaxos.machines.texts import BASE64_PREFIX, bytes_of, text_of, value_from_bytes
 

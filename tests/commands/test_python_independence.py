@@ -12,7 +12,6 @@ from zlib import crc32
 
 import pytest
 from harness.virtual.request_paths import SimulatedStore
-from immutables import Map
 from tests.chain.test_quota_reserve import Store as FullStore
 
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules, apply_charter_command
@@ -21,6 +20,7 @@ from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.entries import ATTACHED
 from multipaxos.machines.keyspace.lock_records import legacy_lock_value
 from multipaxos.machines.keyspace.quota import MIB, is_over_quota
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import MALFORMED
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure, digest_after

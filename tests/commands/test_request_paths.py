@@ -22,7 +22,6 @@ from harness.virtual.request_paths import (
 )
 from harness.virtual.scripts import InlineScriptThreads
 from harness.workloads.locks import LOCK_SETUPS
-from immutables import Map
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
@@ -57,6 +56,7 @@ from multipaxos.machines.keyspace.quota import (
     measure_state,
     size_of,
 )
+from multipaxos.machines.maps import Map
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of

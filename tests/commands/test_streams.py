@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 from harness.virtual.request_paths import SimulatedStore
-from immutables import Map
 from tests.commands.test_pages import assert_no_page_is_leaked
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import (
@@ -27,6 +26,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.json_values import freeze
 from multipaxos.machines.keyspace import cost
 from multipaxos.machines.keyspace.entries import MILLISECOND, Entries
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
 

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 from harness.virtual.request_paths import NON_ATOMIC_PATHS, SimulatedStore, wrap_in_script
-from immutables import Map
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import (
     RedisCommandGenerator,
@@ -13,6 +12,7 @@ from multipaxos.instruments.simulation.workloads.redis.command_generator import 
 from multipaxos.machines.declaring.command_parser import SYNTAX_ERROR
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
 

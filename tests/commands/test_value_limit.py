@@ -4,13 +4,13 @@ from typing import Any
 
 import pytest
 from harness.virtual.request_paths import SimulatedStore
-from immutables import Map
 from tests.commands.test_request_paths import REQUEST_PATHS
 
 from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure

@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 from harness.virtual.cluster import Cluster
-from immutables import Map
 from tests.commands.test_pages import assert_no_page_is_leaked, small_pages
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyed_machine import BATCHABLE_COMMANDS
 from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import pack_conditional_transaction
 from multipaxos.machines.state_machine import Command, Failure
 

@@ -8,9 +8,9 @@ import sys
 
 class Block:
     def find_spec(self, name, path=None, target=None):
-        absent = {"twisted", "msgspec", "hiredis", "rich"}
-        if name.partition(".")[0] in absent or name == "immutables._map":
-            raise ImportError(f"{name} is blocked here")
+        absent = {"twisted", "msgspec", "hiredis", "rich", "immutables"}
+        if name.partition(".")[0] in absent:
+            raise ModuleNotFoundError(f"{name} is blocked here")
 
 sys.meta_path.insert(0, Block())
 """

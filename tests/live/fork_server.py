@@ -40,7 +40,7 @@ PYTHON_PRELOADING_LIBRARIES = (sys.executable, "-X", "libraries")
 """For a script that brings its own code, such as example/ or an old release."""
 
 PRELOADED_LIBRARIES = (
-    *("argparse", "asyncio", "click", "encodings.ascii", "encodings.idna", "hiredis", "immutables"),
+    *("argparse", "asyncio", "click", "encodings.ascii", "encodings.idna", "hiredis"),
     *("msgspec", "platformdirs", "rich.console", "rich.table", "sqlite3", "tomllib"),
     *(f"twisted.internet.{name}" for name in ("default", "endpoints", "threads")),
 )

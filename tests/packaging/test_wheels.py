@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from packaging.requirements import Requirement
 
 from multipaxos import Value
 
@@ -142,9 +143,8 @@ def test_the_client_needs_only_what_it_declares(
     packages = tmp_path / "packages"
     zipfile.ZipFile(client_wheel).extractall(packages)
     dependencies = read_project(CLIENT)["dependencies"]
-    names = (
-        requirement.partition(">")[0] for requirement in dependencies if "win32" not in requirement
-    )
+    requirements = map(Requirement, dependencies)
+    names = (one.name for one in requirements if not one.marker or one.marker.evaluate())
     for dependency in map(distribution, names):
         for name in {file.parts[0] for file in dependency.files or ()} - {"__pycache__"}:
             (packages / name).symlink_to(str(dependency.locate_file(name)))

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from typing import Annotated, Any, TypeVar, get_args, get_origin
 
 from hypothesis import strategies as st
-from immutables import Map
 
 from composable_paxos import (
     LOWEST,
@@ -40,6 +39,7 @@ from multipaxos.chain.messages import (
 )
 from multipaxos.composition import MESSAGES
 from multipaxos.machines.charter import Charter, Member, Rules
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Failure
 from multipaxos.speed.pipelining import AcceptEarly
 

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from immutables import Map
 from tests.chain.support import CLUSTER_CONFIG, ManualReplica, stored_state
 from typing_extensions import override
 
@@ -18,6 +17,7 @@ from multipaxos.chain.links import Snapshot
 from multipaxos.composition import compose
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
 from multipaxos.machines.json_values import is_same
+from multipaxos.machines.maps import Map
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.runtime.operations.restore import build_state, load_backup, load_backup_file

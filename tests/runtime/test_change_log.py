@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 from harness.virtual import clients
 from harness.virtual.manual_server import ManualServer
-from immutables import Map
 from tests.chain.support import CLUSTER_CONFIG, link_with_updates, make_request_id
 from typing_extensions import override
 
@@ -16,6 +15,7 @@ from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Change, Command, State
 from multipaxos.runtime.node import change_log
 from multipaxos.runtime.node.change_log import (

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from immutables import Map
 from tests.runtime.saves import (
     INITIAL_CONFIG_LINK,
     MACHINE,
@@ -35,6 +34,7 @@ from multipaxos.chain.links import (
     Update,
     Updates,
 )
+from multipaxos.machines.maps import Map
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.link_rows import CheckpointTracker
 

@@ -10,7 +10,6 @@ import pytest
 from harness.virtual.clients import FakeTransport, request
 from harness.virtual.cluster import Cluster
 from harness.virtual.manual_server import ManualServer
-from immutables import Map
 from tests.chain.support import ManualReplica, link_with_updates, stored_state
 
 from multipaxos.chain.effects import Changes
@@ -33,6 +32,7 @@ from multipaxos.front_end.port.connection import READ_AHEAD_BYTES
 from multipaxos.front_end.requests.interface import must_split_pipeline
 from multipaxos.front_end.role import Role
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts import value_from_bytes
 from multipaxos.runtime.node.admission import STATE_EXCEEDS_MEMORY

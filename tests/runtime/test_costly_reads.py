@@ -11,7 +11,6 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
-from immutables import Map
 from tests.chain.support import (
     CLUSTER_CONFIG,
     REPLICATED_SETTINGS,
@@ -25,6 +24,7 @@ from multipaxos.chain.effects import AppliedCommands, Changes
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Snapshot, Update, Updates
 from multipaxos.loop.time_slices import TimeSlicer
 from multipaxos.machines import find_machine
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.costly_reads import READ_BARRIER, SCAN_ORDER_CACHE_SECONDS, CostlyReads

@@ -8,7 +8,6 @@ from typing import Any, ClassVar
 import pytest
 from click.testing import CliRunner
 from harness.virtual.cluster import Cluster
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos import CommandForm, Failure, StateMachine
@@ -19,6 +18,7 @@ from multipaxos.machines import find_machine, guard
 from multipaxos.machines.charter import version_command
 from multipaxos.machines.execution.applying import apply_within_quota
 from multipaxos.machines.keyspace import quota
+from multipaxos.machines.maps import Map
 from multipaxos.runtime.options import ServerOptions
 
 BOOK = CommandForm(usage="BOOK seat price", arguments_min=2, arguments_max=2, first_key=0)

@@ -10,7 +10,6 @@ import sys
 from itertools import pairwise
 
 import pytest
-from immutables import Map
 from twisted.internet.task import Clock
 
 from multipaxos.loop import garbage_collection
@@ -26,6 +25,8 @@ from multipaxos.loop.garbage_collection import (
     HeapTrimmer,
     free_gradually,
 )
+from multipaxos.machines import trie_map
+from multipaxos.machines.maps import Map
 
 YOUNG_GENERATIONS = 1
 ALL_GENERATIONS = 2
@@ -129,10 +130,11 @@ def test_a_small_state_uses_the_default_collector(process: FakeProcess) -> None:
     assert YOUNG_GENERATIONS in process.run()
 
 
-def test_a_dropped_state_is_freed_in_small_steps() -> None:
+@pytest.mark.parametrize("kind", [Map, trie_map.Map], ids=["chosen", "stand-in"])
+def test_a_dropped_state_is_freed_in_small_steps(kind: type) -> None:
     clock = Clock()
     value = object()
-    free_gradually(clock, Map(dict.fromkeys(map(str, range(20_000)), value)))
+    free_gradually(clock, kind(dict.fromkeys(map(str, range(20_000)), value)))
     reference_counts = [sys.getrefcount(value)]
 
     clock.rightNow += FREE_AFTER_SECONDS

@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from immutables import Map
 from tests.runtime.saves import (
     INITIAL_CONFIG_LINK,
     MACHINE,
@@ -33,6 +32,7 @@ from multipaxos.instruments.cli.simulated_storage import FrequentCheckpointLog
 from multipaxos.instruments.simulation.disks.disk import SimulatedCrash
 from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
 from multipaxos.machines.charter import Charter, Member, Rules
+from multipaxos.machines.maps import Map
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 from harness.virtual.cluster import Cluster
-from immutables import Map
 from msgspec.structs import replace
 from tests.commands.test_packed_text import TEXT, packed_keys
 from tests.runtime.saves import initial_state
@@ -20,6 +19,7 @@ from multipaxos.machines import find_machine
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.databases import qualify_key
 from multipaxos.machines.keyspace.flat_view import flatten_databases
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import PackedText
 from multipaxos.runtime.codec.chunked_json import to_json
 from multipaxos.runtime.codec.conversions import snapshot_to_wire

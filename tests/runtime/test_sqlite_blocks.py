@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import ClassVar
 
 import pytest
-from immutables import Map
 from tests.runtime.saves import (
     command_link,
     initial_state,
@@ -25,6 +24,7 @@ from typing_extensions import override
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState, Founding, Link, Nothing, Snapshot
 from multipaxos.machines.charter import Rules
+from multipaxos.machines.maps import Map
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import CommandForm, State, StateMachine
 from multipaxos.runtime.ports import StorageError

@@ -4,12 +4,12 @@ from collections.abc import Callable
 
 import pytest
 from harness.virtual.cluster import Cluster
-from immutables import Map
 
 from multipaxos.configuration.limits import VALUE_BYTES_MAX
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.arguments import decode_command
 from multipaxos.machines.keyspace.entries import as_entries
+from multipaxos.machines.maps import Map
 from multipaxos.machines.register import Register
 from multipaxos.machines.texts import text_of, value_from_bytes
 from multipaxos.runtime.peers.frames import MESSAGE_BYTES_MAX

@@ -7,20 +7,23 @@ Tests the check whether concurrent writes have invalidated what a slow Lua scrip
 from random import Random
 
 import pytest
-from immutables import Map
-from immutables.map import Map as PureMap
+from immutables.map import Map as PureMap  # Without immutables, this is the stand-in too.
 
+from multipaxos.machines import trie_map
 from multipaxos.machines.changed_keys import changed_keys, unshared_items
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.databases import append_database
 from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.maps import Map
 from multipaxos.machines.script_keyspace import ScriptKeyspace
+
+MAPS = {"chosen": Map, "pure": PureMap, "stand-in": trie_map.Map}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 1, 16, 17, 500, 5000])
-@pytest.mark.parametrize("kind", [Map, PureMap], ids=["compiled", "pure"])
+@pytest.mark.parametrize("kind", MAPS.values(), ids=MAPS)
 def test_exactly_the_changed_keys_are_found(size: int, kind: type) -> None:
     """The values look like keys on purpose, and the sizes vary the shape of the trie."""
     rng = Random(size)
@@ -34,9 +37,10 @@ def test_exactly_the_changed_keys_are_found(size: int, kind: type) -> None:
         assert changed_keys(old, new) == {name for name in names if old.get(name) != new.get(name)}
 
 
-def test_few_keys_are_visited_without_the_compiled_library() -> None:
+@pytest.mark.parametrize("kind", MAPS.values(), ids=MAPS)
+def test_few_keys_are_visited(kind: type) -> None:
     """A write to a user-defined state machine would otherwise cost as much as its whole state."""
-    old = PureMap({str(number): number for number in range(5000)})
+    old = kind({str(number): number for number in range(5000)})
 
     visited = unshared_items(old, old.set("7", 0))
 

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 from harness.virtual.cluster import Cluster
 from harness.virtual.scripts import InlineScriptThreads
-from immutables import Map
 from tests.scripting.test_blocked_requests import ROUTES, SLOW_INCR, client_factory
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.arguments import decode_command
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.databases import append_database
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import pack_script_effects, pack_transaction, split_request
 from multipaxos.runtime.node import slow_link_thread
 from multipaxos.runtime.scripting import runner

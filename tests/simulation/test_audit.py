@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from immutables import Map
 from tests.simulation.test_scripted_bugs import deliver
 
 from multipaxos.chain.effects import Timer
@@ -15,6 +14,7 @@ from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import CLUSTER, FOUNDED_CHAIN, SimulatedCluster
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.maps import Map
 from multipaxos.speed.parts import SnapshotPart
 
 

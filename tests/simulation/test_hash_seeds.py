@@ -10,8 +10,7 @@ from multipaxos.instruments.cli.simulate import simulate
 
 MACHINES = """
 import os
-from immutables import Map
-from multipaxos import CommandForm, StateMachine
+from multipaxos import CommandForm, Map, StateMachine
 
 class Sorted(StateMachine):
     kind = "seats"

@@ -1,7 +1,6 @@
 """The "parts" strategy transfers a large snapshot in chunks."""
 
 import pytest
-from immutables import Map
 from tests.chain.support import (
     LINK_0_WITHOUT_SETTINGS,
     ManualReplica,
@@ -28,6 +27,7 @@ from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network import CALM, ROUGH, NetworkModel
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.maps import Map
 from multipaxos.runtime.driver import BACKGROUND_SAVE_SECONDS_MAX
 from multipaxos.speed import parts, replay, transfer
 from multipaxos.speed.parts import FetchPart, SnapshotPart

@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 
 import pytest
-from immutables import Map
 from tests.chain.support import ManualReplica, events, refusals, sent_messages
 from tests.strategies.support import (
     STRATEGIES_WITH_MASTER,
@@ -26,6 +25,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.maps import Map
 
 FIRST_LINK_AFTER_RESTORE = 1
 """A real restore skips far ahead, but the invariant checkers need consecutive link numbers."""

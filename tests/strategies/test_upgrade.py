@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from immutables import Map
 from tests.chain.support import CLUSTER_CONFIG, LINK_0_WITHOUT_SETTINGS, ManualReplica, stored_state
 from tests.chain.test_versions import CounterByTen
 
@@ -15,6 +14,7 @@ from multipaxos.composition import compose, strategy_names
 from multipaxos.machines.charter import Charter, Member, Rules, apply_charter_command, quota_mib_of
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.guard import GuardedMachine
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Failure
 
 REPLICA_CLASS = compose(strategy_names(master=False))

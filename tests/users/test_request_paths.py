@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 from harness.virtual.users import ServerWithUsers, make_user
-from immutables import Map
 from tests.users.request_paths import (
     ALLOWED_KEY,
     MACHINE,
@@ -34,6 +33,7 @@ from multipaxos.machines.declaring.command_parser import CommandParser
 from multipaxos.machines.declaring.usage import parse_usage, required_names
 from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.databases import DATABASES
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import text_of
 

@@ -13,10 +13,9 @@ from itertools import chain, islice, takewhile
 from operator import itemgetter
 from typing import Self
 
-from immutables import Map
-
 from multipaxos.machines.keyspace.databases import FlushChanges, split_qualified_key
 from multipaxos.machines.keyspace.flat_view import flatten_databases
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import KeyExpiry, State, StateMachine
 
 BUCKET_SIZE_MAX = 1024

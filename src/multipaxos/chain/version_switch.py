@@ -8,14 +8,13 @@ link, because the user will fix the conversion, and a replay must then still ref
 from collections.abc import Sequence
 from dataclasses import replace
 
-from immutables import Map
-
 from multipaxos.chain.links import Snapshot, Update, has_no_reconfiguration
 from multipaxos.machines.charter import (
     apply_charter_command,
     failed_conversion_command,
     version_of_machine,
 )
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import State, StateMachine
 
 

@@ -4,7 +4,6 @@ from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
 from typing import Any, Self
 
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos.chain.effects import Changes
@@ -18,6 +17,7 @@ from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.embedding.event_loop import EventLoop, LoopFuture
 from multipaxos.machines.execution.pipelined import unwrap_machine
 from multipaxos.machines.guard import key_watch_problem
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.state_machine import apply_safely
 from multipaxos.machines.texts import from_python_string, to_python_strings

@@ -19,6 +19,7 @@ from functools import partial
 from math import inf
 
 from multipaxos.loop.reactor import Scheduler
+from multipaxos.machines.maps import root_nodes
 from multipaxos.system.memory import resident_bytes, trim_heap
 
 LARGE_STATE_KEYS = 50_000
@@ -61,13 +62,13 @@ TRIM_INTERVAL_SECONDS_MAX = 300.0
 
 def free_gradually(clock: Scheduler, state: object) -> None:
     """
-    Free *state*, a large ``immutables.Map``, a few branches in each event loop iteration.
+    Free *state*, a large ``Map``, a few branches in each event loop iteration.
 
     Freeing a million keys at once would stall the server for half a second.
     """
-    branches = [state]
-    # The map is a tree. Going three levels down splits it into at most 1,024 branches.
-    for _ in range(3):
+    branches = root_nodes(state)
+    # The map is a tree. Going two levels down splits it into at most 1,024 branches.
+    for _ in range(2):
         branches = gc.get_referents(*branches)
 
     def free_some() -> None:

@@ -4,9 +4,8 @@ from collections.abc import Callable
 from gc import get_referents
 from typing import Any
 
-from immutables import Map
+from multipaxos.machines.maps import BRANCH_TYPE_NAMES, Map, root_nodes
 
-_BRANCHES = frozenset({"map_array_node", "map_bitmap_node", "map_collision_node"})
 _PYTHON_BRANCHES = frozenset({"BitmapNode", "CollisionNode"})
 """The class names of a Map's inner nodes if ``immutables`` lacks its C extension."""
 
@@ -21,9 +20,9 @@ def unshared_items(old: "Map[str, Any]", new: "Map[str, Any]") -> list[Any]:
     """
     Return the keys in which *old* and *new* differ, among a few other keys and some values.
 
-    An ``immutables.Map`` is a tree, and a modified copy shares all unchanged branches with the
-    original. This function skips the shared branches. The library does not expose the branches, so
-    they are found with ``gc.get_referents``, or through private attributes without the C extension.
+    This function skips the branches that both maps share. A map does not expose its branches, so
+    they are found with ``gc.get_referents``, or through private attributes if ``immutables`` lacks
+    its C extension.
     """
     before = [getattr(old, "_Map__root", None)]
     after = [getattr(new, "_Map__root", None)]
@@ -32,10 +31,10 @@ def unshared_items(old: "Map[str, Any]", new: "Map[str, Any]") -> list[Any]:
         for root in before + after
     ):
         return _unshared_leaves(before, after, _PYTHON_BRANCHES, _python_children)
-    before = get_referents(old)
-    after = get_referents(new)
-    if before and all(type(root).__name__ in _BRANCHES for root in before + after):
-        return _unshared_leaves(before, after, _BRANCHES, get_referents)
+    before = root_nodes(old)
+    after = root_nodes(new)
+    if before and all(type(root).__name__ in BRANCH_TYPE_NAMES for root in before + after):
+        return _unshared_leaves(before, after, BRANCH_TYPE_NAMES, get_referents)
     return [*old, *new]  # The library's internals are unknown, so every key is a candidate.
 
 

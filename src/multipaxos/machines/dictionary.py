@@ -5,11 +5,11 @@ Each version is a class, whose attribute ``earlier`` is the previous version. Ol
 needed to replay old entries of the replicated log.
 """
 
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.machines.keyspace.entries import Entries
+from multipaxos.machines.maps import Map
 from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
 

@@ -15,12 +15,12 @@ from traceback import format_exception
 from types import NoneType
 from typing import Any, TypeVar
 
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.changed_keys import unshared_items
 from multipaxos.machines.fresh_stack import with_enough_stack
 from multipaxos.machines.json_values import is_same
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import (
     RESULT_DEPTH_MAX,
     Change,

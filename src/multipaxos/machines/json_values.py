@@ -4,8 +4,7 @@ from collections.abc import Callable, Iterable
 from hashlib import sha256
 from typing import Any
 
-from immutables import Map
-
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import PackedText, unpack
 from multipaxos.machines.state_machine import RESULT_DEPTH_MAX, Failure, Result, State
 

@@ -15,7 +15,6 @@ from itertools import groupby, repeat
 from operator import itemgetter
 from typing import ClassVar, Self
 
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.commands import (
@@ -72,6 +71,7 @@ from multipaxos.machines.keyspace.injected_arguments import (
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import HIDDEN_ENTRY_EXPIRY
 from multipaxos.machines.keyspace.quota import SizedState
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.state_machine import (
     Change,

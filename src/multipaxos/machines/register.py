@@ -7,12 +7,12 @@ Its later versions also store ordinary keys with their values, as Redis does.
 from dataclasses import replace
 from typing import ClassVar
 
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.declaring.declarations import Declarations
 from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.machines.keyspace.entries import Entries
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import (
     Change,
     Command,

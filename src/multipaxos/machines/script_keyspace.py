@@ -32,6 +32,7 @@ from multipaxos.machines.keyspace.injected_arguments import split_size_limit
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.quota import SizedState
 from multipaxos.machines.keyspace.valkey_index import FLUSH_WOULD_ERASE_VALKEY
+from multipaxos.machines.maps import root_nodes
 from multipaxos.machines.packed_text import StoredText
 from multipaxos.machines.pipelines import (
     supports_fingerprints,
@@ -129,10 +130,9 @@ class ScriptKeyspace(Keyspace):
 
     def discard(self) -> None:
         """Free the changed entries in small steps, so that other threads can run meanwhile."""
-        # ``_mutable_entries`` is a mutable copy of an immutables.Map, which is a trie. The first
-        # get_referents() finds the trie's root, and the second finds the root's branches. Holding
-        # the branches in a list lets us free them one at a time.
-        branches = get_referents(*get_referents(self._mutable_entries))
+        # ``_mutable_entries`` is a mutable copy of a Map, which is a tree. Holding the root's
+        # branches in a list lets us free them one at a time.
+        branches = get_referents(*root_nodes(self._mutable_entries))
         self._entries = self._original_entries
         self._mutable_entries = None
         while branches:

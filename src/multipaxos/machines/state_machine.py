@@ -16,10 +16,10 @@ from itertools import chain, repeat
 from typing import Any, ClassVar, TypeAlias
 from zlib import crc32
 
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.chunking import CHUNK_ITEMS, chunks_of
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import PackedText, StoredText, unpack
 from multipaxos.machines.version_gates import SinceVersion
 
@@ -30,7 +30,7 @@ State: TypeAlias = Any
 """
 A state machine's data, which is immutable and comparable.
 
-It consists of None, booleans, numbers, strings, tuples, and :class:`immutables.Map` with string
+It consists of None, booleans, numbers, strings, tuples, and :class:`multipaxos.Map` with string
 keys.
 """
 

@@ -2,8 +2,9 @@
 Makes multipaxos a distributed configuration store (DCS) for Patroni, PostgreSQL's failover manager.
 
 Patroni looks for stores only in its own package, and has no entry points. So our wheels carry a
-``.pth`` file, by which Python calls :func:`register` when it starts one of Patroni's commands.
-That adds our store to Patroni's loader, validator and shutdown; none of its files changes.
+``.start`` file, and a ``.pth`` file for Pythons before 3.15. Through them, Python calls
+:func:`register` when it starts one of Patroni's commands. That adds our store to Patroni's loader,
+validator and shutdown; none of its files changes.
 
 Reading order: ``config_section`` (our section of Patroni's YAML file), ``connection`` (deadlines),
 ``multipaxos`` (the store), and ``health`` (warnings).

@@ -28,6 +28,7 @@ from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.operations.startup_warnings import (
     configuration_drift,
     security_warning,
+    slow_map_warning,
     why_unreachable,
 )
 from multipaxos.runtime.options import REQUIRED_STRATEGIES, ServerOptions
@@ -116,7 +117,7 @@ class Server(Node):
         options = self.options
         if options.listen is None:
             yield from filter(None, [why_unreachable(options.config, options.uid)])
-        yield from filter(None, [security_warning(options), why_no_lua()])
+        yield from filter(None, [security_warning(options), why_no_lua(), slow_map_warning()])
         disabled_features = options.without
         for name in REQUIRED_STRATEGIES:
             if name in disabled_features:

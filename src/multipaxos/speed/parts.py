@@ -3,7 +3,6 @@
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar
 
-from immutables import Map
 from typing_extensions import override
 
 from composable_paxos import PeerID
@@ -12,6 +11,7 @@ from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.chain.message_fields import Natural
 from multipaxos.chain.messages import CatchUp, Envelope, Sync
 from multipaxos.chain.strategy import Strategy
+from multipaxos.machines.maps import Map
 from multipaxos.speed.hooks import SpeedHooks
 from multipaxos.speed.transfer import (
     PART_CHARACTERS,

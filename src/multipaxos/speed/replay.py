@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from itertools import takewhile
 from typing import Any, ClassVar
 
-from immutables import Map
 from typing_extensions import override
 
 from composable_paxos import PeerID
@@ -14,6 +13,7 @@ from multipaxos.chain.messages import Decided
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.chunking import count_characters
 from multipaxos.machines.keyspace.flat_view import entry_count
+from multipaxos.machines.maps import Map
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX
 from multipaxos.speed.hooks import SpeedHooks
 

@@ -8,13 +8,12 @@ from itertools import accumulate, chain, filterfalse, islice, repeat
 from operator import itemgetter
 from typing import Any, TypeAlias
 
-from immutables import Map
-
 from composable_paxos import PeerID
 from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.machines.json_values import is_same
 from multipaxos.machines.keyspace.flat_view import StateBuilder, entry_count, flatten_databases
 from multipaxos.machines.loader import is_built_in_kind
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import PackedText
 from multipaxos.machines.state_machine import State
 

@@ -6,11 +6,10 @@ from dataclasses import fields, is_dataclass
 from functools import cache
 from typing import Any, Final
 
-from immutables import Map
-
 from composable_paxos import ProposalID
 from multipaxos.chain.links import RequestID, Snapshot, Updates
 from multipaxos.machines.charter import SHARE_USERS, Charter, UsersFile
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import PackedText, unpack
 
 JSON_SCALARS: Final = frozenset({str, int, float, bool, type(None)})

@@ -9,8 +9,6 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple, TypeAlias
 
-from immutables import Map
-
 from multipaxos.chain.links import RequestID
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.request_reader import RequestLimits, request_limits
@@ -23,6 +21,7 @@ from multipaxos.machines.declaring.command_parser import VALUE_ARGUMENTS
 from multipaxos.machines.declaring.declarations import Declarations
 from multipaxos.machines.declaring.reply_shapes import PLAIN, ReplyShape
 from multipaxos.machines.keyed_machine import COMMANDS, built_in_declarations
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import has_cost_limit
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.system.memory import memory_limit_bytes

@@ -7,8 +7,6 @@ and each request must be applied once, in order: APPLIED_ONCE.
 
 from collections.abc import Collection, Mapping, Sequence
 
-from immutables import Map
-
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Chosen, DecidedLink, Outcome, RequestID, Session, Snapshot
@@ -33,6 +31,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation, serv
 from multipaxos.instruments.invariants.votes import VoteTracker
 from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.flat_view import flatten_databases
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, Failure, Result, State, StateMachine
 from multipaxos.machines.versions.conversions import output_in_newest_format

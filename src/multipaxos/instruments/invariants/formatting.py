@@ -2,11 +2,10 @@
 
 from collections.abc import Callable
 
-from immutables import Map
-
 from composable_paxos import LOWEST, ProposalID
 from multipaxos.chain.links import Updates
 from multipaxos.machines.keyspace.databases import split_database, split_qualified_key
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Command, Failure, Result, State
 from multipaxos.trace.descriptions.values import describe_link, describe_state, printable, quoted
 from multipaxos.trace.plain import plain

@@ -5,8 +5,6 @@ from dataclasses import replace
 from itertools import product
 from typing import NamedTuple
 
-from immutables import Map
-
 from multipaxos.chain.ledger import initial_charter
 from multipaxos.chain.links import Founding, Link, NewMaster, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.proxy_sessions import NO_SESSIONS, PROXY_CLIENT_PREFIX, ProxySessions
@@ -21,6 +19,7 @@ from multipaxos.machines.charter import (
 )
 from multipaxos.machines.execution.applying import apply_within_quota
 from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import PIPELINE
 from multipaxos.machines.requests import must_remember_in_full
 from multipaxos.machines.state_machine import Command, Result, State, StateMachine, apply_safely

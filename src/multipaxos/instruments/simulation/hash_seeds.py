@@ -2,7 +2,7 @@
 Finds out whether a user's state machine behaves the same in every process.
 
 Each process of Python hashes strings with a random seed of its own, which sets the order of a set
-and of an ``immutables.Map``. All servers of a simulation share one process, so they would agree on
+and of a ``Map``. All servers of a simulation share one process, so they would agree on
 a result that depends on that order. Here, the same commands are applied under several seeds.
 """
 

@@ -126,7 +126,7 @@ def _apply_if_it_fits(
         # Any other request need only be within the quota at its end.
         #
         # ENTRY_BYTES is a margin for a state machine that stores a single value without a Map. Its
-        # state grows by that much when a second key turns it into an immutables.Map.
+        # state grows by that much when a second key turns it into a Map.
         fits = keyspace.peak_growth_bytes + ENTRY_BYTES <= free_bytes or (
             command[0] != PIPELINE
             and after.bytes - before.bytes - keyspace.quota_exempt_bytes <= max(0, free_bytes)

@@ -16,8 +16,6 @@ from itertools import groupby, repeat
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from immutables import Map
-
 from multipaxos.machines.keyspace.entries import Entries, as_entries
 from multipaxos.machines.keyspace.pages import (
     HIDDEN_ENTRY_EXPIRY,
@@ -25,6 +23,7 @@ from multipaxos.machines.keyspace.pages import (
     has_pages_to_free,
     key_count,
 )
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Command, State
 from multipaxos.machines.texts import BASE64_PREFIX
 

@@ -12,9 +12,8 @@ inside an entry.
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
-from immutables import Map
-
 from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import StoredText
 
 INTEGER_MAX = 2**63 - 1

@@ -14,7 +14,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, repeat
 from typing import Any
 
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.json_values import are_ascii_strings
@@ -32,6 +31,7 @@ from multipaxos.machines.keyspace.databases import (
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.packing import packed_entry
 from multipaxos.machines.keyspace.pages import HIDDEN_ENTRY_EXPIRY, OTHER_DATABASES_KEY
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import State
 
 _DATABASES_PLACEHOLDER = "", HIDDEN_ENTRY_EXPIRY

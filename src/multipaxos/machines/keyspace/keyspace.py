@@ -11,8 +11,6 @@ the ``str`` may be packed (:mod:`multipaxos.machines.packed_text`).
 from collections.abc import Callable, Iterable
 from typing import Any, TypeAlias
 
-from immutables import Map
-
 from multipaxos.machines import texts
 from multipaxos.machines.keyspace.cost import (
     ESCAPE_COST,
@@ -61,6 +59,7 @@ from multipaxos.machines.keyspace.quota import (
 )
 from multipaxos.machines.keyspace.search import KeySearch
 from multipaxos.machines.keyspace.valkey_index import VALKEY_PREFIX, ValkeyIndex
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import PackedText, StoredText, unpack
 from multipaxos.machines.state_machine import CommandFailedError, State
 from multipaxos.machines.texts.escapes import has_escapes

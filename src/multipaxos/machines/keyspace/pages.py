@@ -20,9 +20,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from immutables import Map
-
 from multipaxos.machines.keyspace.entries import Entries, Entry, value_at_time
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import StoredText
 from multipaxos.machines.state_machine import State
 from multipaxos.machines.texts import BASE64_PREFIX

@@ -19,13 +19,12 @@ from dataclasses import dataclass, field
 from itertools import starmap
 from typing import NamedTuple
 
-from immutables import Map
-
 from multipaxos.machines.keyspace.cost import raise_if_abandoned
 from multipaxos.machines.keyspace.databases import isolate_database, other_databases
 from multipaxos.machines.keyspace.entries import Entries, Entry, is_held_lock, value_at_time
 from multipaxos.machines.keyspace.pages import is_page, size_of_page
 from multipaxos.machines.keyspace.valkey_index import VALKEY_PREFIX, ValkeyIndex, valkey_name_of
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import PackedText, StoredText
 from multipaxos.machines.state_machine import Failure, State
 from multipaxos.machines.texts import BASE64_PREFIX

@@ -11,10 +11,9 @@ adopts as the new database in one step.
 import re
 from typing import NamedTuple
 
-from immutables import Map
-
 from multipaxos.machines.keyspace.entries import Entries, Entry, value_at_time
 from multipaxos.machines.keyspace.pages import HEADER_PREFIX
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.texts import bytes_of
 

@@ -12,8 +12,6 @@ from itertools import islice
 from operator import itemgetter
 from typing import NamedTuple, TypeAlias
 
-from immutables import Map
-
 from multipaxos.chain.effects import AppliedCommands, Changes
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.machines.chunking import count_characters
@@ -22,6 +20,7 @@ from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.flat_view import flatten_databases
 from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.keyspace.quota import SHORT_VALUE_CHARACTERS_MAX, size_of
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Change, State, changes_of
 from multipaxos.machines.texts import as_latin1
 from multipaxos.machines.versions.conversions import output_in_newest_format

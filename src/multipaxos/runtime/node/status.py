@@ -9,8 +9,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from immutables import Map
-
 from composable_paxos import LOWEST, PeerID, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import DecidedLink
@@ -21,6 +19,7 @@ from multipaxos.configuration.config import Config
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.keyspace.databases import key_counts
 from multipaxos.machines.keyspace.pages import HEADER_PREFIX
+from multipaxos.machines.maps import Map
 from multipaxos.runtime.node.operator_log import release
 from multipaxos.runtime.node.quorum_loss import member_link_number
 from multipaxos.runtime.peers.address_book import PeerPosition

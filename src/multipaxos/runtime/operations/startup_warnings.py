@@ -1,5 +1,6 @@
 """Warnings that a server prints at start-up about settings that may be unintended."""
 
+import sys
 from collections.abc import Iterator
 from ipaddress import ip_address
 
@@ -7,6 +8,7 @@ from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
 from multipaxos.configuration.config import Config
 from multipaxos.machines.charter import Charter
+from multipaxos.machines.maps import Map
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.resolver import look_up_listen_address
 
@@ -67,6 +69,17 @@ def security_warning(options: ServerOptions) -> str | None:
     attacks = " and ".join(remedies)
     settings = " and ".join(remedies.values())
     return f"anybody in its network can {attacks}: set {settings} in the configuration"
+
+
+def slow_map_warning() -> str | None:
+    """Say what to do if ``immutables`` was installed without its C extension, or return None."""
+    if Map.__module__ != "immutables.map":
+        return None
+    if sys.version_info >= (3, 14):
+        remedy = "multipaxos no longer needs it, so run 'pip uninstall immutables'"
+    else:
+        remedy = "run 'pip install --force-reinstall --only-binary :all: immutables'"
+    return f"the package immutables lacks its C extension, which slows this server down: {remedy}"
 
 
 def configuration_drift(config: Config, charter: Charter | None) -> Iterator[str]:

@@ -4,8 +4,6 @@ from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime
 
-from immutables import Map
-
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.front_end.commands import resp
@@ -19,6 +17,7 @@ from multipaxos.machines.charter import Rules
 from multipaxos.machines.declaring.command_parser import SYNTAX_ERROR, ascii_upper
 from multipaxos.machines.keyspace.databases import database_numbers, key_counts
 from multipaxos.machines.keyspace.flat_view import entry_count, flatten_databases
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import State
 from multipaxos.runtime.node.costly_reads import READ_BARRIER
 from multipaxos.runtime.serving.back_end import ServerBackEnd

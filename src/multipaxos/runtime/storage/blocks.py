@@ -18,13 +18,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 
 import msgspec
-from immutables import Map
 
 from multipaxos.chain.links import Link, Updates
 from multipaxos.machines.json_values import freeze, is_same, map_values, to_json_value
 from multipaxos.machines.keyspace.flat_view import StateBuilder, entry_count, flatten_databases
 from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.loader import is_built_in_kind
+from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.runtime.codec import decode
 from multipaxos.runtime.codec.chunked_json import to_json

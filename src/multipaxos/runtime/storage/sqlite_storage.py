@@ -16,7 +16,6 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from immutables import Map
 from msgspec.structs import astuple
 from typing_extensions import override
 
@@ -25,6 +24,7 @@ from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
 from multipaxos.machines.keyspace.flat_view import changed_pages, entry_count
 from multipaxos.machines.keyspace.pages import META_PAGE_KEY, OTHER_DATABASES_KEY
+from multipaxos.machines.maps import Map
 from multipaxos.runtime.codec import (
     decode_link,
     decode_snapshot,

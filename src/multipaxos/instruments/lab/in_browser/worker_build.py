@@ -10,7 +10,6 @@ from hashlib import sha256
 from importlib.resources import as_file, files
 from pathlib import Path
 
-import immutables
 import typing_extensions
 
 import composable_paxos
@@ -55,8 +54,8 @@ def write_worker(site: Path) -> str:
 
 
 def _copy_sources(folder: Path) -> None:
-    """Copy the packages that the worker imports: ours, and two pure-Python dependencies."""
-    for package in (composable_paxos, multipaxos, immutables):
+    """Copy the packages that the worker imports: ours, and one pure-Python dependency."""
+    for package in (composable_paxos, multipaxos):
         root = Path(package.__path__[0])
         shutil.copytree(
             root, folder / root.name, ignore=shutil.ignore_patterns(*COMPILED_FILE_PATTERNS)

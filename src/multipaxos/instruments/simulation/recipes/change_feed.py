@@ -5,13 +5,12 @@ from collections.abc import Callable
 from itertools import chain, pairwise
 from math import inf
 
-from immutables import Map
-
 from multipaxos.chain.links import Updates
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.commands.locks import wakeup_notifications
 from multipaxos.machines.keyspace.entries import value_at_time
+from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, State

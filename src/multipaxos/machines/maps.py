@@ -1,0 +1,32 @@
+"""
+Chooses the class of every map in a state: that of ``immutables``, or else our stand-in.
+
+A process has only one such class, so a machine that imports ``immutables`` itself gets the same.
+Both classes are trees, and a modified copy shares all unchanged branches with the original.
+"""
+
+from gc import get_referents
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from immutables import Map  # noqa: TID251
+else:
+    try:
+        # This may be packaging/shims/immutables, which exports the stand-in.
+        from immutables import Map  # noqa: TID251
+    except ModuleNotFoundError:
+        from multipaxos.machines.trie_map import Map
+
+__all__ = ["BRANCH_TYPE_NAMES", "Map", "root_nodes"]
+
+BRANCH_TYPE_NAMES = frozenset(
+    f"{library}_{kind}_node"
+    for library in ("map", "hamt")
+    for kind in ("array", "bitmap", "collision")
+)
+"""The class names of a map's inner nodes, in ``immutables`` and in the stand-in."""
+
+
+def root_nodes(entries: object) -> list[Any]:
+    """Return the root of a map or its mutable copy, in a list. ``get_referents`` descends it."""
+    return get_referents(getattr(entries, "_trie", entries))
