@@ -1,7 +1,9 @@
 """
 Checks that the state machines are deterministic across Python versions and environments.
 
-It replays the same random links with each interpreter, and compares digests, states and results.
+It installs the project for each interpreter, with wheels only, so each gets the map that its users
+get. It replays the same random links with each, and compares digests, states and results. Then it
+runs real servers on the first interpreter beside each of the others.
 """
 
 import json
@@ -15,6 +17,7 @@ from random import Random
 
 import click
 from tools.fuzz.command_generator import LOOKALIKES, NEW_CHARACTERS
+from tools.fuzz.mixed_cluster import check_mixed_cluster
 from tools.fuzz.sessions import Mutator
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import NOW_MILLISECONDS
@@ -36,6 +39,7 @@ ENVIRONMENTS = (
     {"PYTHONHASHSEED": "2", "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONINTMAXSTRDIGITS": "640"},
 )
 """The interpreters alternate between these environments."""
+DESCRIBE_MAP = "from multipaxos import Map; print(Map.__module__.partition('.')[0])"
 _MACHINE = PipelinedMachine(Dictionary())
 
 
@@ -89,13 +93,25 @@ def links(seed: int, version: int) -> Iterator[str]:
             yield json.dumps([rng.choice((0, 0, 300, 10**6)), *request])
 
 
-def _checksums(uv: str, python: str, path: Path, environment: dict[str, str]) -> list[str]:
-    needed = [f"--with={name}" for name in ("immutables", "pybase64", "typing_extensions")]
-    uv_command = [uv, "run", "--quiet", "--system-certs", "--no-project", "--isolated", *needed]
-    replay_script = ROOT / "tests/commands/replay.py"
-    return subprocess.check_output(  # noqa: S603 - the programs that were asked for
-        [*uv_command, f"--python={python}", "python", str(replay_script), str(path)],
-        env={**os.environ, **environment, "PYTHONPATH": f"{ROOT / 'src'}{os.pathsep}{ROOT}"},
+def _install(uv: str, python: str, folder: Path) -> str:
+    """Install the project for *python* in a new environment in *folder*; return its program."""
+    options = ["--quiet", "--system-certs"]
+    program = str(folder / "bin/python")
+    for command in (
+        [uv, "venv", *options, "--clear", "--no-project", f"--python={python}", str(folder)],
+        [uv, "pip", "install", *options, f"--python={program}", "--only-binary=:all:", "-e", "."],
+    ):
+        subprocess.run(command, cwd=ROOT, check=True)  # noqa: S603 - the programs that were asked for
+    description = subprocess.check_output([program, "-c", DESCRIBE_MAP], text=True)  # noqa: S603
+    print(f"{python} uses the map of {description.strip()}", flush=True)
+    return program
+
+
+def _checksums(program: str, path: Path, environment: dict[str, str]) -> list[str]:
+    return subprocess.check_output(  # noqa: S603
+        [program, "-m", "tests.commands.replay", str(path)],
+        cwd=ROOT,
+        env={**os.environ, **environment},
         text=True,
     ).split()
 
@@ -107,19 +123,25 @@ def _checksums(uv: str, python: str, path: Path, environment: dict[str, str]) ->
 @click.option("--version", default=NEWEST_VERSION, help="The version of the machines.")
 @click.argument("pythons", nargs=-1, required=True)
 def main(*, uv: str, lines: int, seed: int, version: int, pythons: Sequence[str]) -> None:
-    """Compare PYTHONS, each a version or a program. The exit code is 1 if any link differs."""
+    """Compare PYTHONS, each a version or a program. The exit code is 1 if anything differs."""
+    programs = [
+        _install(uv, python, ROOT / f"build/pythons/{index}-{Path(python).name}")
+        for index, python in enumerate(pythons)
+    ]
     path = ROOT / "build/links.jsonl"
-    path.parent.mkdir(exist_ok=True)
     path.write_text("".join(f"{line}\n" for line in islice(links(seed, version), lines)))
     checksum_lists = [
-        _checksums(uv, python, path, ENVIRONMENTS[index % len(ENVIRONMENTS)])
-        for index, python in enumerate(pythons)
+        _checksums(program, path, ENVIRONMENTS[index % len(ENVIRONMENTS)])
+        for index, program in enumerate(programs)
     ]
     replayed = [line for line in path.read_text().splitlines() if line.startswith("[")]
     for link, *checksums in zip(replayed, *checksum_lists, strict=True):
         if len({*checksums}) > 1:
             sys.exit(f"{dict(zip(pythons, checksums, strict=True))} after {link[:1000]}")
     print(f"{len(replayed)} links lead to the same with {', '.join(pythons)}")
+    for python, program in zip(pythons[1:], programs[1:], strict=True):
+        for finding in check_mixed_cluster(programs[0], program, seed):
+            print(f"{pythons[0]} and {python}: {finding}", flush=True)
 
 
 if __name__ == "__main__":
