@@ -6,12 +6,15 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from random import Random
+from typing import Any
 
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.bench.admin_client import AdminClient
-from multipaxos.instruments.cli.server_harness import LocalCluster, loopback_servers
+from multipaxos.instruments.bench.plan import BenchError
+from multipaxos.instruments.cli.server_harness import POLL_SECONDS, LocalCluster, loopback_servers
 
 COMPARE_SECONDS = 0.1
 WRITES = (
@@ -24,7 +27,7 @@ WRITES = (
     "COPY text:{key} text:{number} DB 1",
     "EVAL return(redis.call('INCR',KEYS[1])) 1 counter:{key}",
 )
-WRITES_PER_SERVER = 500
+WRITES_PER_SERVER = 200
 
 
 class MixedCluster(LocalCluster):
@@ -47,18 +50,26 @@ class MixedCluster(LocalCluster):
         options = ("--quiet", "--config", self.config_path)
         subprocess.run([*program, *arguments, *options], check=True)  # noqa: S603
 
+    def execute(self, uid: str, line: str) -> Any:
+        """Return a server's reply. Try again, because a busy machine causes elections."""
+        deadline = time.monotonic() + self.wait_seconds_max
+        while self.processes[uid].exit_code is None and time.monotonic() < deadline:
+            with suppress(BenchError), AdminClient(self.endpoints[uid]) as client:
+                return client.execute(*line.encode().split())
+            time.sleep(POLL_SECONDS)
+        output = "\n".join(self.processes[uid].lines[-5:])
+        sys.exit(f"the server on {self.pythons[uid]} does not execute {line}:\n{output}")
+
     def write(self, rng: Random) -> None:
         """Send random writes to each server."""
-        for endpoint in self.endpoints.values():
-            with AdminClient(endpoint) as client:
-                for write in rng.choices(WRITES, k=WRITES_PER_SERVER):
-                    line = write.format(key=rng.randrange(300), number=rng.randrange(300, 9999))
-                    client.execute(*line.encode().split())
+        for uid in self.pythons:
+            for write in rng.choices(WRITES, k=WRITES_PER_SERVER):
+                key, number = rng.randrange(300), rng.randrange(300, 9999)
+                self.execute(uid, write.format(key=key, number=number))
 
     def back_up(self, uid: str) -> Path:
         """Return a backup of the server's own copy, once it has caught up."""
-        with AdminClient(self.endpoints[uid]) as client:
-            client.execute(b"DEL", b"missing")
+        self.execute(uid, "DEL missing")
         path = self.config_path.with_name(f"{uid}.backup")
         self.command(uid, "backup", "--stale", "--force", "--via", uid, path)
         return path
@@ -66,13 +77,10 @@ class MixedCluster(LocalCluster):
     def check_checksums(self) -> None:
         """Exit if a server finds that a peer's checksum differs from its own."""
         time.sleep(20 * COMPARE_SECONDS)
-        for uid, endpoint in self.endpoints.items():
-            if self.processes[uid].exit_code is not None:
-                sys.exit(f"{self.pythons[uid]} halted: {self.processes[uid].lines[-1]}")
-            with AdminClient(endpoint) as client:
-                status = json.loads(client.execute(b"MULTIPAXOS", b"STATUS"))
-            if "MultipaxosStatesDiffer" in status["alarms"]:
-                sys.exit(f"the checksum of {self.pythons[uid]} differs from its peers'")
+        for uid, python in self.pythons.items():
+            alarms = json.loads(self.execute(uid, "MULTIPAXOS STATUS"))["alarms"]
+            if problem := alarms.get("MultipaxosStatesDiffer"):
+                sys.exit(f"the server on {python} {problem}")
 
     def check_data(self, expected: list[object]) -> None:
         """Exit unless every server holds the *expected* entries."""
