@@ -27,7 +27,8 @@ refuse() {
 # Print what an installation of this project depends on.
 describe() {
     echo "# installed in $root"
-    cat pyproject.toml requirements/*.txt
+    # Even an editable install copies these files of packaging/.
+    cat pyproject.toml requirements/*.txt packaging/*.pth packaging/*.start packaging/*_patroni.py packaging/shims/*/*.py
 }
 
 # Print which Python the interpreter $1 is, or comes from.

@@ -179,3 +179,18 @@ def test_only_patroni_gets_the_store(
 
     assert output("patronictl", "list") == output("-m", "patroni") == ["True", "True"]
     assert output("other.py", "patroni") == output("-m", "other") == ["False", "False"]
+
+
+@pytest.mark.parametrize("module", ["immutables", "multipaxos_patroni"])
+def test_pytest_does_not_warn_that_a_module_is_imported_already(
+    module: str, tmp_path: Path
+) -> None:
+    """It rewrites the top modules of our distribution, however deep in its folders they lie."""
+    (tmp_path / "test_it.py").write_text("def test(): pass")
+    options = ["-W", "error", "-p", "no:hypothesispytest", "test_it.py"]
+
+    output = run(
+        sys.executable, "-c", f"import {module}, pytest; pytest.main({options})", cwd=tmp_path
+    )
+
+    assert "1 passed" in output
