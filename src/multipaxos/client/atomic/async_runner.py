@@ -52,7 +52,7 @@ class _AtomicFunction(partial[Any]):
     def __call__(self, /, *arguments: Any, **options: Any) -> Any:
         return self._atomic(*arguments, **options)
 
-    def __get__(self, instance: object, _owner: object = None) -> Callable[..., Any]:
+    def __get__(self, instance: object, _owner: object = None) -> Callable[..., Any]:  # type: ignore[override, explicit-override, unused-ignore]
         return self if instance is None else MethodType(self, instance)
 
 
