@@ -19,7 +19,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from itertools import takewhile
 from math import inf
-from os.path import commonprefix
 from typing import Any
 from weakref import WeakSet, WeakValueDictionary
 
@@ -28,6 +27,7 @@ from multipaxos.client.errors import ClosedError, RefusedError
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.watching import Change, FailoverWatcher, WatchPosition, WatchTarget
 from multipaxos.configuration.limits import END_OF_LINK
+from multipaxos.machines.texts import common_prefix
 from multipaxos.system.forking import check_for_fork, reset_after_fork
 
 DEDICATED_STREAMS_MAX = 6
@@ -170,8 +170,7 @@ class WatchStream:
         target = self.target
         if any(subscription.target != target for subscription in subscriptions):
             prefixes = [subscription.target.prefix for subscription in subscriptions]
-            common_prefix = commonprefix(prefixes)  # noqa: RUF071 - keys are not paths
-            target = WatchTarget(None, common_prefix, target.wants_bytes)
+            target = WatchTarget(None, common_prefix(prefixes), target.wants_bytes)
         self._start(target, min(subscription.position for subscription in subscriptions))
         while self.pending_subscriptions:
             self.add(self.pending_subscriptions.pop())

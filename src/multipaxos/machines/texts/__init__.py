@@ -14,7 +14,7 @@ must convert it first: with :func:`as_escaped` to cut or join it, or with :func:
 or sort it.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 from multipaxos.machines.texts import escapes
@@ -162,6 +162,16 @@ def as_latin1(text: str) -> str:
 def is_plain_ascii(text: str) -> bool:
     """Return whether each character of *text* stands for one byte."""
     return text.isascii() and not text.startswith(BASE64_PREFIX)
+
+
+def common_prefix(texts: Collection[str]) -> str:
+    """Return the longest string with which all *texts* begin."""
+    # Every other text is sorted between these two.
+    first, last = min(texts, default=""), max(texts, default="")
+    for index, character in enumerate(first):
+        if character != last[index]:
+            return first[:index]
+    return first
 
 
 def from_python_string(string: str) -> str:

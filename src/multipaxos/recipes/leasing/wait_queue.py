@@ -16,12 +16,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress
-from os.path import commonprefix
 from typing import Generic, TypeAlias, TypeVar
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.keyspace.lock_records import WAITING_PREFIX
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.texts import common_prefix
 from multipaxos.recipes.execution.calls import Deadline, RecipeCall, none_if_refused
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
 from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet
@@ -67,7 +67,7 @@ class ChangeWaiter:
             return
         # A read may precede writes in its own link, so the watch must include that link.
         link = max(blocked.link, self._last_wakeup_link + 1)
-        prefix = commonprefix(list(blocked.observed_values))  # noqa: RUF071 - keys are not paths
+        prefix = common_prefix(blocked.observed_values)
         if len(blocked.observed_values) == 1 and prefix:
             self._call.watch(link, key=prefix)
         else:
