@@ -41,7 +41,8 @@ LISTING = "\n".join(
 @click.option("--cache", default=CACHE, type=Path, help="Keep engines, images and logs here.")
 @click.option("--hold", is_flag=True, help="Keep the engine of a stopped part until Ctrl+C.")
 @click.option("--keep-logs", is_flag=True, help="Keep the logs even if all goes well.")
-def main(
+@click.option("--fetch-only", is_flag=True, help="Only fetch the engines.")
+def main(  # noqa: PLR0913 - one for each option
     *,
     chosen: tuple[str, ...],
     jobs: int,
@@ -51,6 +52,7 @@ def main(
     cache: Path,
     hold: bool,
     keep_logs: bool,
+    fetch_only: bool,
 ) -> None:
     """Run the chosen suites, or all. The help calls a suite a "part", and a scenario an "act"."""
     suites = [*map(_parse_suite, chosen)]
@@ -64,6 +66,8 @@ def main(
         suites.append(soak(seconds=seconds, seed=seed))
     commit = resolve_commit(commit)
     engines = fetch_engines(cache)
+    if fetch_only:
+        return
     images = build_images(cache, commit)
     run = Path(mkdtemp(prefix="run-", dir=cache))
     print(f"Playing {commit} as process {os.getpid()}, with logs in {run}\n{HEADER}", flush=True)

@@ -83,6 +83,13 @@ def django(context: click.Context) -> None:
 
 
 @main.command()
+@click.pass_obj
+def image(operator: Operator) -> None:
+    """Only fetch the system that all machines start from."""
+    make_image(operator.machine.folder)
+
+
+@main.command()
 @hosts_argument
 @click.pass_obj
 def up(operator: Operator, hosts: tuple[str, ...]) -> None:
