@@ -27,7 +27,7 @@ LAYOUTS = {
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_users_are_edited_in_any_layout(layout: str, ending: str) -> None:
     if layout == "dotted in inline" and Version(tomlkit.__version__) < Version("0.15.3"):
-        pytest.skip("with this tomlkit, the command asks for headings instead")
+        pytest.xfail("with this tomlkit, the command asks for headings instead")
     text = LAYOUTS[layout].rstrip() + ending
     before = parse_users(text)
     for name in ("a", "b", "c@example.org"):
