@@ -124,6 +124,7 @@ def hint_after(folder: Path, mistake: Mistake, *, shrinks: bool = True) -> str:
     return str(hint_for(outcome.last_run))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", MISTAKES)
 def test_a_mistake_gets_a_true_hint(tmp_path: Path, name: str) -> None:
     hint = hint_after(tmp_path, MISTAKES[name], shrinks=name not in SLOW_TO_SHRINK)

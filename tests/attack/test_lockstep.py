@@ -81,6 +81,7 @@ def test_our_own_servers_pass(name: str, milestone: int) -> None:
     assert any(step.action is Action.RESTART for run in runs for step in run.steps)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", MISTAKES)
 def test_a_classic_mistake_is_found(tmp_path: Path, name: str) -> None:
     mistake = MISTAKES[name]

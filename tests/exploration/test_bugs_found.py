@@ -57,6 +57,7 @@ def test_the_correct_roles_pass_within_each_bugs_bounds(bounds: dict[str, int]) 
     assert result.violation is None
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("bug, disaster", CHAIN_BUGS)
 def test_the_shortest_counterexample_of_a_chain_bug_is_found(bug: Bug, disaster: Disaster) -> None:
     result = find_counterexample(bug.name)
@@ -71,6 +72,7 @@ def test_the_shortest_counterexample_of_a_chain_bug_is_found(bug: Bug, disaster:
     assert violation_without_bug(strategies, bounds) is None
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("bug", [bug.name for bug in BUGS.values() if "sessions" in bug.bounds])
 def test_a_session_counterexample_is_replayed_to_its_end(bug: str) -> None:
     """The trace includes the wrong link, even if choosing it is what breaks the invariant."""

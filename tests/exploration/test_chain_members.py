@@ -82,6 +82,7 @@ def test_the_search_ends_though_a_sole_master_needs_no_message_to_renew_its_leas
     assert explore(model, states_max=1_000).complete
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "bounds, states, transitions, depth",
     [

@@ -98,6 +98,7 @@ def test_random_runs_find_a_bug_with_any_state_machine(name: str, state: str) ->
     assert violated[0].name in (*BUGS[name].breaks, STEPS_ALLOWED)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("bug", FINDABLE_BUGS)
 def test_random_runs_find_each_bug_within_a_few_seeds(bug: Bug) -> None:
     plan = plan_for_bug(bug)

@@ -57,6 +57,7 @@ def brief_fault(kind: FaultKind) -> Fault:
     return replace(fault, seconds=0.001)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "name, focus, invariant, first_seed",
     [

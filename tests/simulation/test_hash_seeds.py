@@ -47,6 +47,7 @@ class Crashing(Sorted):
 """
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments, expected",

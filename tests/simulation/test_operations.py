@@ -89,6 +89,7 @@ def test_a_restored_chain_claims_no_decision_on_a_link_that_it_skipped() -> None
     assert build_run(plan).play().steps_taken[StepKind.RESTORE]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "bug_name, plan, error_pattern",
     [

@@ -87,6 +87,7 @@ def test_a_strategy_that_is_left_out_is_not_needed_for_safety(without: str) -> N
         RandomRun(plan).play()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "extra",
     [*((name,) for name in OPT_IN), OPT_IN, ("tests.strategies.own:Favourite",)],

@@ -278,6 +278,7 @@ INJECTED_BUGS: dict[str, tuple[Callable[[], Any], str, int, str]] = {
 """For each bug: its patcher, a fault profile, the first seed to try, and the expected violation."""
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", INJECTED_BUGS)
 def test_a_bug_injected_into_the_service_is_found(name: str) -> None:
     inject_bug, profile, first_seed, expected_pattern = INJECTED_BUGS[name]
@@ -307,6 +308,7 @@ def test_an_internal_error_fails_the_run() -> None:
         RandomRun(short_plan("service", 0)).play()
 
 
+@pytest.mark.release
 def test_a_failing_run_shrinks_to_a_few_calls() -> None:
     plan = short_plan("scripts", 1, faults="calm", seconds=0.5)
 
