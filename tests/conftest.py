@@ -10,7 +10,6 @@ import tempfile
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from functools import partialmethod
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -145,15 +144,6 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, o
     is_traced = pyfuncitem.get_closest_marker("no_coverage") is None
     with _tracing(pyfuncitem.config.stash[TRACER] if is_traced else None):
         return (yield)
-
-
-def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """Append the reason for each skipped test to the file that `make test` summarizes."""
-    skip_log = os.environ.get("SKIPPED_TESTS")
-    is_copy = hasattr(report, "node")  # xdist repeats the reports of its workers.
-    if not is_copy and skip_log and report.skipped and isinstance(report.longrepr, tuple):
-        with Path(skip_log).open("a", encoding="utf-8") as file:
-            file.write(" ".join(report.longrepr[2].split()) + "\n")
 
 
 @pytest.hookimpl(wrapper=True)

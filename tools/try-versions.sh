@@ -1,24 +1,45 @@
 #!/bin/sh
-# Run the tests with versions other than those in requirements/, in a separate environment.
-# tools/try-versions.sh UV PYTHON newest|oldest [ARGUMENT OF PYTEST ...]
+# Make a separate environment for the tests, with another Python or other versions. It leaves .venv alone.
+# tools/try-versions.sh PYTHON pinned|newest|oldest FOLDER
 set -eu
 
-uv=$1
-python=$2
-which=$3
-shift 3
 cd "$(dirname "$0")/.."
-venv=build/$which
+uv=build/uv/bin/uv
+# uv fetches a Python that is not on the PATH.
+python=$("$1" -c 'import sys; print(sys.executable)' 2>/dev/null || echo "$1")
+versions=$2
+venv=$3
 
-# Indirect dependencies have no lower bound here, so they get the newest version.
-case $which in
-    newest) resolution=highest ;;
-    oldest) resolution=lowest-direct ;;
+install() {
+    "$uv" pip install --quiet --system-certs --python "$venv" "$@"
+}
+
+# Print what users install, each pinned to its lower bound.
+lower_bounds() {
+    "$venv/bin/python" -c '
+import re, tomllib
+with open("pyproject.toml", "rb") as file:
+    project = tomllib.load(file)["project"]
+for requirement in project["dependencies"] + project["optional-dependencies"]["django"]:
+    print(re.sub("^([^;]*?)>=", r"\1==", requirement))'
+}
+
+"$uv" venv --quiet --clear --seed --system-certs --python "$python" "$venv"
+case $versions in
+    pinned)
+        install --require-hashes --no-deps --requirement requirements/build.txt --requirement requirements/test.txt
+        install --no-deps --no-build-isolation --editable .
+        ;;
+    newest)
+        install --editable '.[test]'
+        ;;
+    oldest)
+        # Indirect dependencies have no lower bound here, so they get the newest version.
+        install --resolution lowest-direct --editable '.[test]'
+        # That raises some of our bounds: the newest pyOpenSSL asks for a newer cryptography, and Celery for a newer click.
+        lower_bounds >"$venv/lower-bounds.txt"
+        install --requirement "$venv/lower-bounds.txt"
+        ;;
 esac
-
-"$uv" venv --quiet --clear --seed --system-certs --python "$("$python" -c 'import sys; print(sys.executable)')" "$venv"
-"$uv" pip install --quiet --system-certs --python "$venv" --resolution "$resolution" --editable '.[test]'
-# Celery, which only the tests need, asks for a newer click than we do.
-"$uv" pip install --quiet --system-certs --python "$venv" --resolution "$resolution" --upgrade-package click --editable .
+"$venv/bin/python" --version
 "$uv" pip list --quiet --python "$venv"
-exec "$venv/bin/pytest" "$@"

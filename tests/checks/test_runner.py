@@ -1,0 +1,185 @@
+"""The runner of the checks gives every part a true result."""
+
+import shlex
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+from tools.checks import __main__ as command_line
+from tools.checks import parts as definitions
+from tools.checks import runner
+from tools.checks.parts import Part
+from tools.surroundings.report import format_report
+
+pytestmark = pytest.mark.slow
+
+PYTEST = shlex.join([sys.executable, "-m", "pytest", "-ra", "-p", "no:cacheprovider"])
+PASSES = Part("passes", command="echo fine")
+FAILS = Part("fails", command="echo broken; false")
+Check = Callable[..., Result]
+
+
+@pytest.fixture
+def check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Check]:
+    """Yield a function that runs parts in *tmp_path*, as if they were all of a tier."""
+
+    def run(*parts: Part, tier: str = "release-check") -> Result:
+        for names in (command_line.TIERS, command_line.PARTS_BY_NAME):
+            monkeypatch.setitem(names, tier, [*parts])
+        return CliRunner().invoke(command_line.main, [tier], catch_exceptions=False)
+
+    monkeypatch.setattr(runner, "ROOT", tmp_path)
+    monkeypatch.setattr(runner, "CLEANUP_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(command_line, "LOGS", tmp_path)
+    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    handlers = {number: signal.getsignal(number) for number in numbers}
+    yield run
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+
+
+def table(result: Result) -> dict[str, tuple[str, str]]:
+    """Return the outcome and the note of each row in the final table."""
+    *rows, _total = result.output.rpartition("min:s\n")[2].splitlines()
+    return {row[:17].strip(): (row[17:31].strip(), row[40:]) for row in rows}
+
+
+def test_the_exit_code_is_zero_if_all_parts_pass(check: Check) -> None:
+    result = check(PASSES)
+
+    assert (result.exit_code, table(result)) == (0, {"passes": ("passed", "")})
+
+
+def test_the_run_goes_on_after_a_failure_and_keeps_each_log(check: Check, tmp_path: Path) -> None:
+    result = check(FAILS, Part("later", command="echo done", runs_alone=True))
+
+    assert result.exit_code == 1
+    assert table(result) == {"fails": ("failed", "broken"), "later": ("passed", "")}
+    assert (tmp_path / "fails.log").read_text().endswith("\nbroken\n")
+    assert (tmp_path / "later.log").read_text().endswith("\ndone\n")
+
+
+def test_a_command_does_not_hide_that_the_tests_before_it_failed(check: Check) -> None:
+    part = Part("both", (definitions.Tests(("tests",)),), command="true", pytest="false")
+
+    assert table(check(part))["both"][0] == "failed"
+
+
+def test_a_part_without_its_tool_could_not_run(check: Check, tmp_path: Path) -> None:
+    result = check(Part("lacks", command="touch ran", needs="echo no engine; false"))
+
+    assert (result.exit_code, table(result)) == (1, {"lacks": ("could not run", "no engine")})
+    assert not (tmp_path / "ran").exists()
+
+
+@pytest.mark.parametrize(
+    "tier, exit_code, outcome", [("release-check", 1, "could not run"), ("test", 0, "passed")]
+)
+def test_a_skipped_test_is_reported_and_fails_the_release_check(
+    check: Check, tmp_path: Path, tier: str, exit_code: int, outcome: str
+) -> None:
+    (tmp_path / "test_it.py").write_text(
+        "import pytest\n"
+        "def test_a(): pass\n"
+        "def test_b(): pytest.skip('needs: apt-get install wine')\n"
+        "def test_c(): pytest.skip('needs root')\n"
+    )
+
+    result = check(Part("skips", (definitions.Tests(("test_it.py",)),), pytest=PYTEST), tier=tier)
+
+    note = "1 passed; 2 skipped: needs root; apt-get install wine"
+    assert (result.exit_code, table(result)) == (exit_code, {"skips": (outcome, note)})
+
+
+def test_surroundings_with_a_missing_row_could_not_run(check: Check, tmp_path: Path) -> None:
+    (tmp_path / "report").write_text(format_report({}, {"gvisor": "no runsc"}))
+
+    result = check(Part("rows", command="cat report"))
+
+    assert table(result) == {"rows": ("could not run", "gvisor: NOT RUN: no runsc")}
+
+
+def test_a_part_that_hangs_fails_even_if_it_ignores_the_interruption(check: Check) -> None:
+    hangs = Part("hangs", command="trap '' INT; sleep 600", minutes_max=0.005)
+
+    result = check(hangs, PASSES)
+
+    assert table(result) == {
+        "hangs": ("failed", "did not end within 0.005 minutes"),
+        "passes": ("passed", ""),
+    }
+
+
+@pytest.mark.parametrize("name", ["INT", "TERM"])
+def test_an_interrupted_run_prints_its_table(check: Check, name: str) -> None:
+    running = Part("running", command=f"kill -{name} $PPID; sleep 600", runs_alone=True)
+
+    result = check(PASSES, running, FAILS)
+
+    assert result.exit_code == 1
+    assert table(result) == {
+        "passes": ("passed", ""),
+        "running": ("could not run", "interrupted"),
+        "fails": ("could not run", "interrupted"),
+    }
+
+
+def test_a_part_that_runs_alone_overlaps_with_no_other(check: Check, tmp_path: Path) -> None:
+    parts = [
+        Part(name, command=f"echo {name} >>order; sleep 0.2; echo {name} >>order", runs_alone=alone)
+        for name, alone in (("a", False), ("b", True), ("c", False))
+    ]
+
+    check(*parts)
+
+    assert (tmp_path / "order").read_text().split() == [*"aabbcc"]
+
+
+def test_an_unknown_name_is_refused_with_the_list_of_names() -> None:
+    result = CliRunner().invoke(command_line.main, ["wine"])
+
+    assert result.exit_code == 2
+    assert all(repr(name) in result.output for name in ("wine", "windows", "release-check"))
+
+
+@pytest.mark.parametrize(
+    "tests, expected",
+    [
+        (definitions.Tests(("a",)), "a/test_x.py::test_fast a/test_x.py::test_slow[1]"),
+        (definitions.Tests(("a",), marked=("slow",)), "a/test_x.py::test_slow[1]"),
+        (definitions.Tests(("a",), ("a/test_x.py::test_slow",)), "a/test_x.py::test_fast"),
+        (definitions.Tests(("a", "ab"), ("a/test_x.py",)), "ab/test_y.py::test_other"),
+    ],
+)
+def test_a_selection_means_the_same_to_pytest(
+    check: Check, tmp_path: Path, tests: definitions.Tests, expected: str
+) -> None:
+    """test_parts.py relies on this, because collecting each part would take a minute."""
+    files = {
+        "pytest.ini": "[pytest]\nmarkers = slow\n  release\n",
+        "a/test_x.py": "from pytest import mark\n"
+        "def test_fast(): pass\n"
+        "@mark.slow\n@mark.parametrize('n', [1])\ndef test_slow(n): pass\n"
+        "@mark.release\ndef test_long(): pass\n",
+        "ab/test_y.py": "def test_other(): pass\n",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    markers = {
+        "a/test_x.py::test_fast": [],
+        "a/test_x.py::test_slow[1]": ["slow"],
+        "a/test_x.py::test_long": ["release"],
+        "ab/test_y.py::test_other": [],
+    }
+
+    check(Part("list", (tests,), pytest=f"{PYTEST} --collect-only --quiet"))
+
+    by_pytest = [
+        line for line in (tmp_path / "list.log").read_text().split("\n") if line in markers
+    ]
+    by_us = [node_id for node_id in markers if tests.selects(node_id, markers[node_id])]
+    assert by_pytest == by_us == expected.split()

@@ -1,0 +1,75 @@
+"""Decides how a part has ended, from its exit code and its log, and formats the table."""
+
+import os
+import re
+from collections import Counter
+from dataclasses import dataclass
+from enum import StrEnum
+
+UNAVAILABLE = os.EX_UNAVAILABLE
+"""The exit code of a part that did not get its tools."""
+SKIPPED_TESTS = re.compile(r"^SKIPPED \[(\d+)\] \S+: (.*)", re.MULTILINE)
+"""Matches pytest's summary: how many tests were skipped, and why."""
+SKIPPED_ROW = re.compile(r"^\S+: NOT RUN: .*", re.MULTILINE)
+"""Matches the report of ``make surroundings``."""
+PASSED_TESTS = re.compile(r"^=+ (\d+) passed", re.MULTILINE)
+INSTALL = "apt-get install "
+
+
+class Outcome(StrEnum):
+    """How a part has ended."""
+
+    PASSED = "passed"
+    FAILED = "failed"
+    COULD_NOT_RUN = "could not run"
+
+
+@dataclass(frozen=True)
+class Result:
+    """One row of the table."""
+
+    name: str
+    outcome: Outcome
+    seconds: float
+    note: str
+
+    def row(self) -> str:
+        """Return the result as a line of the table."""
+        return f"{self.name:<17}{self.outcome:<14}{_clock(self.seconds):>7}  {self.note}".rstrip()
+
+
+def outcome_of(exit_code: int, log: str, *, may_skip: bool) -> tuple[Outcome, str]:
+    """Return the outcome of a part that has ended by itself, and a note for the table."""
+    if exit_code:
+        last_line = log.strip().rpartition("\n")[2].strip("= ")
+        return Outcome.COULD_NOT_RUN if exit_code == UNAVAILABLE else Outcome.FAILED, last_line
+    notes = SKIPPED_ROW.findall(log)
+    if skipped := SKIPPED_TESTS.findall(log):
+        notes.append(_summarize_skipped(skipped))
+    outcome = Outcome.COULD_NOT_RUN if notes and not may_skip else Outcome.PASSED
+    if passed := sum(map(int, PASSED_TESTS.findall(log))):
+        notes.insert(0, f"{passed} passed")
+    return outcome, "; ".join(notes)
+
+
+def _summarize_skipped(skipped: list[tuple[str, str]]) -> str:
+    """Return how many tests were skipped and why, with one command for all Debian packages."""
+    reasons = {reason for _, reason in skipped}
+    packages = {package for reason in reasons for package in reason.partition(INSTALL)[2].split()}
+    sentences = sorted(reason for reason in reasons if INSTALL not in reason)
+    if packages:
+        sentences.append(INSTALL + " ".join(sorted(packages)))
+    return f"{sum(int(count) for count, _ in skipped)} skipped: {'; '.join(sentences)}"
+
+
+def format_table(results: list[Result], seconds: float) -> str:
+    """Return a row for each of the *results*, and a total for a run that took *seconds*."""
+    counts = Counter(result.outcome for result in results)
+    total = ", ".join(f"{counts[outcome]} {outcome}" for outcome in Outcome)
+    header = f"{'part':<17}{'result':<14}{'min:s':>7}"
+    return "\n".join([header, *map(Result.row, results), f"{total}, in {_clock(seconds)}"])
+
+
+def _clock(seconds: float) -> str:
+    minutes, rest = divmod(round(seconds), 60)
+    return f"{minutes}:{rest:02}"
