@@ -57,7 +57,9 @@ def test_only_one_server_may_be_given_the_backup(config: Path, tmp_path: Path) -
     assert "Server B was already given a backup" in second.output
 
 
-@pytest.mark.parametrize("content", [b"", b"# notes\n", make_backup(SMALL_STATE)[:-5]])
+@pytest.mark.parametrize(
+    "content", [b"", b"# notes\n", make_backup(SMALL_STATE)[:-5]], ids=["empty", "text", "cut"]
+)
 def test_a_broken_backup_leaves_nothing_behind(
     config: Path, tmp_path: Path, content: bytes
 ) -> None:
