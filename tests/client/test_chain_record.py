@@ -12,6 +12,7 @@ import pytest
 from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.client.discovery.chain_record import (
     ChainRecord,
+    _warn_once,
     encode_entries,
     encode_successor,
     format_addresses,
@@ -22,6 +23,12 @@ A, B, STAGING = ("a", 7001), ("b", 7001), ("staging", 7001)
 FIRST_CHAIN = "0123456789abcdef"
 SECOND_CHAIN = "0123456789abcde.2"
 THIRD_CHAIN = "0123456789abcde.3"
+
+
+@pytest.fixture(autouse=True)
+def _forget_warnings() -> None:
+    """Each path gets one warning, and pytest 9.0.0 gives a test the path of an earlier one."""
+    _warn_once.cache_clear()
 
 
 @pytest.fixture(autouse=True)
