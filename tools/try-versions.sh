@@ -1,6 +1,6 @@
 #!/bin/sh
 # Make a separate environment for the tests, with another Python or other versions. It leaves .venv alone.
-# tools/try-versions.sh PYTHON pinned|newest|oldest FOLDER
+# tools/try-versions.sh PYTHON pinned|newest|oldest|oldest-django FOLDER
 set -eu
 
 cd "$(dirname "$0")/.."
@@ -33,7 +33,7 @@ case $versions in
     newest)
         install --editable '.[test]'
         ;;
-    oldest)
+    oldest | oldest-django)
         # Indirect dependencies have no lower bound here, so they get the newest version.
         install --resolution lowest-direct --editable '.[test]'
         # That raises some of our bounds: the newest pyOpenSSL asks for a newer cryptography, and Celery for a newer click.
@@ -41,5 +41,9 @@ case $versions in
         install --requirement "$venv/lower-bounds.txt"
         ;;
 esac
+if test "$versions" = oldest-django; then
+    # The versions that docs/reference/django.md promises. The tests of other parts need newer ones.
+    install celery==5.5.0 redis==5.2.0 channels-redis==4.2.0 channels==4.2.0
+fi
 "$venv/bin/python" --version
 "$uv" pip list --quiet --python "$venv"

@@ -16,7 +16,7 @@ PYTHONS: list[str] = re.findall(
     r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text(encoding="utf-8")
 )
 """The supported versions, oldest first."""
-NEWEST_FOR_CI = "3.14"
+NEWEST_FOR_CI = "3.15"
 """The newest Python on which nothing in requirements/test.txt takes minutes to compile."""
 
 
@@ -189,7 +189,7 @@ TIERS = {
         ),
         _with_versions("newest", NEWEST_FOR_CI, "newest", UNITS, SMOKE_AND_DJANGO),
         _with_versions("oldest", PYTHONS[0], "oldest", UNITS, Tests(SMOKE)),
-        _with_versions("oldest-django", PYTHONS[0], "oldest", DJANGO),
+        _with_versions("oldest-django", PYTHONS[0], "oldest-django", DJANGO),
         Part("wheels", (Tests(_paths("packaging"), DEPLOYMENT_FILES),)),
         Part("windows", (UNDER_WINE,), needs="hash wine && tools/wine.sh install", runs_alone=True),
         Part("surroundings", command="make surroundings", needs=NAMESPACES, runs_alone=True),
