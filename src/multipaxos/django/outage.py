@@ -8,11 +8,10 @@ failover is shorter, and a slow cluster answers some calls.
 
 import os
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from multipaxos.client import ClientError, NotReachableError, Value
+from multipaxos.client import NotReachableError, Value
 from multipaxos.joining.clients import find_working_server
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
@@ -60,9 +59,11 @@ class OutageDetector:
         silence.began_at = min(silence.began_at, new_silence.began_at)
         if silence is new_silence:
             sleep = gevent_safe_sleep_function()
-            with suppress(RuntimeError):  # Python is exiting.
+            try:
                 for timeout_seconds in PROBE_TIMEOUTS_SECONDS:
                     start_daemon(partial(self._await_answer, silence, timeout_seconds, sleep))
+            except RuntimeError:  # Without a thread, nothing would end the silence.
+                self._silences.pop(os.getpid(), None)
 
     def _await_answer(
         self, silence: _Silence, timeout_seconds: float, sleep: Callable[[float], object]
@@ -70,7 +71,7 @@ class OutageDetector:
         while self._silences.get(os.getpid()) is silence:
             try:
                 find_working_server(self._probe, timeout_seconds)
-            except ClientError as error:
+            except Exception as error:  # noqa: BLE001 - the process may also lack descriptors
                 silence.reason = str(error)
                 sleep(RETRY_SECONDS)
             else:

@@ -167,3 +167,17 @@ def test_a_set_is_dropped_without_an_error_if_its_key_cannot_be_recorded(project
     ).finish()
 
     assert "old values stay cached if this process exits" in printed
+
+
+def test_an_outage_ends_even_if_the_process_lacks_threads_or_descriptors(project):
+    project.run_script("""
+from unittest.mock import patch
+with patch.object(outage_module, "start_daemon", side_effect=RuntimeError):
+    outages.record_timeout(1000, "no answer")
+assert cache.add("a", 1)
+
+with patch.object(outage_module, "find_working_server", side_effect=[OSError] * 2 + [None] * 2):
+    outages.record_timeout(1000, "no answer")
+    wait_until(lambda: not outages._silences)
+assert cache.add("b", 1)
+""")
