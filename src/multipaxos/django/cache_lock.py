@@ -8,7 +8,9 @@ a wait queue, a caller that dies would hold up the others for its whole timeout.
 import time
 from math import inf
 from threading import get_ident
-from typing import Self
+from typing import Any, Self
+
+from typing_extensions import override
 
 from multipaxos.django.stores import FailFastStore, store
 from multipaxos.recipes import Lock, LockLostError, Session
@@ -22,11 +24,21 @@ except ImportError:  # Then no program catches them by name. They are kinds of V
 PREFIX = "django-lock/"
 TIMEOUT_SECONDS_MIN = 0.1
 """A shorter lock could end before its caller has learned that it holds it."""
+LEASE_SECONDS = 30.0
+"""A lock without a timeout survives an outage of a third of this time."""
 
 _store = FailFastStore(store.open)
-_session = Session(_store)
+_session = Session(_store, lease_seconds=LEASE_SECONDS)
 """Renews all of this process's locks that have no timeout."""
 _session.start()
+
+
+class _Lock(Lock):
+    """As in redis-py, only the servers judge a release, and it raises if they do not answer."""
+
+    @override
+    async def _release_lease(self, lease: Any, call: Any) -> bool:
+        return await self.leases.release_now([lease], call)
 
 
 class CacheLock:
@@ -75,7 +87,7 @@ class CacheLock:
         return True
 
     def release(self) -> None:
-        """Release this thread's acquisition, or else the newest one. Raises LockError."""
+        """Release this thread's acquisition, or else the newest. Raises LockError, ClientError."""
         try:
             lock = (
                 self._locks_by_thread.pop(get_ident(), None) or self._locks_by_thread.popitem()[1]
@@ -100,8 +112,8 @@ class CacheLock:
 
     def _new_lock(self) -> Lock:
         if not self._timeout:
-            return Lock(_session, key=self._key)
+            return _Lock(_session, key=self._key)
         # A timeout is no reason for a warning.
-        return Lock(
+        return _Lock(
             _store, key=self._key, lease_seconds=float(self._timeout), on_lost=lambda _: None
         )

@@ -10,13 +10,14 @@ os.environ["DJANGO_SETTINGS_MODULE"] = "hall.settings"
 django.setup()
 from django.core.cache import cache, caches
 from multipaxos import ClientError, redis_url
-from multipaxos.django import circuit_breaker, outage as outage_module, sessions, store
+from multipaxos.django import cache_lock, circuit_breaker, outage as outage_module, sessions, store
 from multipaxos.django.stores import outages
 from multipaxos.joining import clients
 
 raises = unittest.TestCase().assertRaisesRegex
 store.timeout_seconds = sessions._store.timeout_seconds = {WAIT_SECONDS_MAX}
 circuit_breaker.breaker.store.timeout_seconds = {WAIT_SECONDS_MAX}
+cache_lock._store.timeout_seconds = {WAIT_SECONDS_MAX}
 
 def open_database(number, seconds):
     return clients.open_database(store, number, seconds)

@@ -87,7 +87,10 @@ def test_a_lock_with_a_timeout_ends_while_one_without_is_renewed(project):
     printed = project.run_script("""
 from redis.exceptions import LockNotOwnedError
 assert cache.lock("renewed").acquire()
-timed = cache.lock("timed", timeout=12)  # Longer than a lease.
+key = "django-lock///:1:renewed"
+wait_until(lambda: store.call("TTL", key) < 26)
+wait_until(lambda: store.call("TTL", key) > 26)
+timed = cache.lock("timed", timeout=1)
 with raises(LockNotOwnedError, "has timed out"), timed:
     assert cache.lock("timed").acquire()
 assert timed.locked() and cache.lock("renewed").locked()
@@ -99,12 +102,28 @@ assert timed.locked() and cache.lock("renewed").locked()
 def test_only_a_lock_with_a_timeout_outlasts_its_process(project):
     project.run_script("cache.lock('hourly', timeout=3600).acquire(); cache.lock('a').acquire()")
 
-    project.run_script("assert cache.lock('a').acquire() and cache.lock('hourly').locked()")
+    project.run_script("""
+seconds_left = [store.call("TTL", f"django-lock///:1:{name}") for name in ("a", "hourly")]
+assert seconds_left[0] <= 30 < seconds_left[1]
+""")
+
+
+def test_a_release_raises_in_an_outage_and_is_finished_afterwards(project):
+    project.run_script("""
+lock = cache.lock("a", timeout=3600)
+assert lock.acquire()
+with outage(), raises(ClientError, "."):
+    cache_lock._store.timeout_seconds = 0.2
+    lock.release()
+cache_lock._store.timeout_seconds = 100
+wait_until(lambda: not lock.locked())
+""")
 
 
 def test_a_lock_needs_no_redis_py(project):
     project.run_script("""
 import sys
+del sys.modules["multipaxos.django.cache_lock"]
 sys.modules["redis"] = sys.modules["redis.exceptions"] = None
 with cache.lock("a"), raises(ValueError, "could not be acquired"), cache.lock("a", blocking=False):
     pass
