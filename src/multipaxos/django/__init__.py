@@ -13,7 +13,8 @@ Reading order:
    ``cache_eviction`` and ``cache_lock``.
 4. ``sessions``, whose database ``session_claim`` protects. ``broker``, ``results`` and ``channels``
    point other libraries at the replica's proxy.
-5. ``jobs`` holds the declared schedules, and ``startup`` is the middleware that starts them.
+5. ``jobs`` holds the declared schedules, ``job_modules`` finds misplaced ones, and ``startup`` is
+   the middleware that starts them.
 6. ``isolation`` gives tests their private cluster, and ``test_suite`` empties it.
 7. ``admin``: the page that shows the ``overview``.
 """

@@ -6,39 +6,42 @@ dropped write leaves an old value in the cluster, so its key is recorded as *sta
 for the cluster, deletes the stale keys, and only then closes the breaker. So the process does not
 read the values that it has tried to replace.
 
-If an earlier process has left stale keys in a file, the breaker is open from the start.
+The stale keys are also written to a file, in case the process exits. Each process deletes the keys
+in such files before its first call, and looks for new files every few seconds.
 """
 
 import os
 import threading
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
+from math import inf
 
 from multipaxos.client import ClientError, NotReachableError
 from multipaxos.django.cache_eviction import PREFIX, delete_keys, delete_matching
 from multipaxos.django.dropped_keys import DroppedKeysFile, delete_listed_keys, left_files
 from multipaxos.django.stores import TIMEOUT_SECONDS, FailFastStore, open_part, outages
+from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
 
 MISS_AFTER_SECONDS = 1.0
 RETRY_SECONDS = 0.2
+LOOK_INTERVAL_SECONDS = 2.0
+"""How often a process that uses the cache looks for the files of others."""
 STALE_KEYS_MAX = 100_000
 """Beyond this, keys are no longer recorded, and the whole cache is cleared instead."""
 
 
 class _OpenPeriod:
     """
-    The time for which the breaker is open. It must also delete the keys in *left_files*.
+    The time for which the breaker is open.
 
     Its lock is made only now, because gevent may have patched the process since the import.
     """
 
-    def __init__(self, reason: str, left_files: Sequence[Path] = ()) -> None:
+    def __init__(self, reason: str) -> None:
         self.reason = reason
-        self.left_files = left_files
         self.lock = threading.Lock()
         self.ended = threading.Event()
         self.stale_keys: set[bytes] = set()
@@ -88,23 +91,24 @@ class CircuitBreaker:
         """The cache's database. By default, its calls time out quickly."""
         self._periods: dict[int, _OpenPeriod] = {}
         """The current period, by process id. A forked child leaves its parent's period alone."""
-        self._started_pid = 0
+        self._next_look_at = -inf
 
-    def start(self) -> None:
-        """Once in each process, delete the stale keys of earlier ones. Wait as a read would."""
-        if self._started_pid == os.getpid():
+    def delete_left_keys(self) -> None:
+        """Delete the stale keys of other processes, if it is time to look. Or open the breaker."""
+        if boot_seconds() < self._next_look_at or os.getpid() in self._periods:
             return
-        self.store.open()
-        if paths := left_files():
-            period = _OpenPeriod("an earlier process has left keys to delete", paths)
-            period = self._begin(period)
-            self._started_pid = os.getpid()
-            if not period.ended.wait(self.store.timeout_seconds):
-                log.warning("the cache misses until its cluster answers: %s", period.reason)
-        self._started_pid = os.getpid()
+        self.store.open()  # On a laptop, this waits for the server.
+        try:
+            if paths := left_files():
+                self.store.delete(PREFIX)  # In an outage, this call fails quickly.
+                delete_listed_keys(self.store, paths)
+        except ClientError as error:
+            self.open(error)
+        else:
+            self._next_look_at = boot_seconds() + LOOK_INTERVAL_SECONDS
 
     def _current_period(self) -> _OpenPeriod | None:
-        self.start()
+        self.delete_left_keys()
         return self._periods.get(os.getpid())
 
     @property
@@ -126,22 +130,16 @@ class CircuitBreaker:
 
     def open(self, error: ClientError, dropped_keys: Collection[bytes] = ()) -> None:
         """Open the breaker, because a call has failed with *error*."""
+        new_period = _OpenPeriod(str(error))
         while True:
-            new_period = _OpenPeriod(str(error))
-            period = self._begin(new_period)
-            if period is new_period:
-                log.warning("the cache misses until its cluster answers: %s", error)
+            # If two threads get here at once, setdefault gives both the same period.
+            period = self._periods.setdefault(os.getpid(), new_period)
             if not dropped_keys or period.drop(dropped_keys):
-                return
-
-    def _begin(self, new_period: _OpenPeriod) -> _OpenPeriod:
-        """Begin *new_period* unless the breaker is open; return the current period."""
-        # If two threads get here at once, setdefault gives both the same period.
-        period = self._periods.setdefault(os.getpid(), new_period)
+                break
         if period is new_period:
             with suppress(RuntimeError):  # Python is exiting.
                 start_daemon(partial(self._recover, period, gevent_safe_sleep_function()))
-        return period
+            log.warning("the cache misses until its cluster answers: %s", error)
 
     def _recover(self, period: _OpenPeriod, sleep: Callable[[float], object]) -> None:
         # Under gevent, a forked child inherits this loop.
@@ -151,15 +149,13 @@ class CircuitBreaker:
             except ClientError:
                 sleep(RETRY_SECONDS)
             else:
-                if period.dropped_count or not period.left_files:
-                    count = period.dropped_count
-                    log.warning("the cache works again; sets that it has dropped: %d", count)
+                count = period.dropped_count
+                log.warning("the cache works again; sets that it has dropped: %d", count)
 
     def _close(self, period: _OpenPeriod) -> None:
         # Probe with a write: a master that has just lost its majority still answers reads.
         delete_keys(self.store, [PREFIX])
-        for path in period.left_files:
-            delete_listed_keys(self.store, path)
+        delete_listed_keys(self.store, [path for path in left_files() if path != period.file.path])
         # Writers wait meanwhile. Otherwise they could add stale keys for ever.
         with period.lock:
             if len(period.stale_keys) >= STALE_KEYS_MAX:

@@ -9,7 +9,7 @@ import os
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from secrets import token_hex
+from secrets import SystemRandom, token_hex
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from multipaxos.client import Value
@@ -36,37 +36,39 @@ def left_files() -> list[Path]:
         return []
 
 
-def delete_listed_keys(cache_store: Value, path: Path) -> None:
-    """Delete the keys that the file *path* names, and then the file. Raises ClientError."""
-    with suppress(OSError):  # Another process may have been quicker.
-        content = path.read_bytes()
-        keys = map(unquote_to_bytes, content.split())
-        delete_keys(cache_store, [key for key in keys if key.startswith(PREFIX)])
-        if path.stat().st_size == len(content):  # Its process may still add keys.
-            path.unlink()
+def delete_listed_keys(cache_store: Value, paths: list[Path]) -> None:
+    """Delete the keys that each of the files names, and then that file. Raises ClientError."""
+    # After an outage, all processes do this at once. In random order, they repeat little work.
+    for path in SystemRandom().sample(paths, len(paths)):
+        with suppress(OSError):  # Another process may have been quicker.
+            content = path.read_bytes()
+            keys = map(unquote_to_bytes, content.split())
+            delete_keys(cache_store, [key for key in keys if key.startswith(PREFIX)])
+            if path.stat().st_size == len(content):  # Its process may still add keys.
+                path.unlink()
 
 
 class DroppedKeysFile:
     """The file of one outage. It is created with its first key."""
 
     def __init__(self) -> None:
-        self._path = _path(token_hex(8))
+        self.path = _path(token_hex(8))
 
     def append(self, keys: Iterable[bytes]) -> None:
         """Add *keys*. Raises OSError."""
-        if not self._path.exists():
-            refuse_root_in_foreign_directory(self._path.parent)
+        if not self.path.exists():
+            refuse_root_in_foreign_directory(self.path.parent)
             if sum(map(_size_of, left_files())) > BYTES_MAX:
-                raise OSError(f"{self._path.parent} has too many dropped keys already")
+                raise OSError(f"{self.path.parent} has too many dropped keys already")
         # The line break comes first, so that a write cut short by a full disk spoils only itself.
         text = "".join(f"\n{quote_from_bytes(key, safe='/:')}" for key in keys)
-        with open(self._path, "ab", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+        with open(self.path, "ab", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
             file.write(text.encode())
 
     def remove(self) -> None:
         """Delete the file, once its keys are deleted."""
         with suppress(OSError):
-            self._path.unlink()
+            self.path.unlink()
 
 
 def _size_of(path: Path) -> int:

@@ -9,6 +9,7 @@ they fail when they use the cluster.
 import os
 import sys
 
+from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from multipaxos.django import options
@@ -67,6 +68,9 @@ class ClusterCleaner:
     def before_class(self) -> None:
         """Call this before a class is set up."""
         isolate().reset_if_started()
+        if settings.configured and options.channel_layers():
+            # The test tools of Channels wait only for a second, which a start could use up.
+            isolate().start_proxy(options.databases()["broker"])
         self._has_class_data = None
 
     def before_test(self) -> None:

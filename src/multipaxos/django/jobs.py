@@ -2,13 +2,11 @@
 
 import atexit
 import logging
-import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
 from inspect import iscoroutinefunction
 from threading import Thread
-from types import FunctionType, ModuleType
 from typing import Any, TypeVar
 
 from django.apps import apps
@@ -18,6 +16,10 @@ from django.db import connections
 from django.utils.module_loading import autodiscover_modules
 from typing_extensions import override
 
+from multipaxos.django.job_modules import (
+    modules_that_schedules_import,
+    unimported_modules_with_jobs,
+)
 from multipaxos.django.stores import store
 from multipaxos.joining.settings import is_isolated
 from multipaxos.recipes.schedule import Schedule, check_signature
@@ -119,27 +121,19 @@ def misplaced_job_warnings() -> Iterator[str]:
     """After the discovery, describe each job that a web server would not find at its start."""
     if is_isolated():
         return  # Tests may declare jobs of their own.
-    found_modules = _modules_that_schedules_import()
-    for key, declaration in [*_declarations.items()]:
-        module = getattr(declaration.job, "__module__", None)
-        if not (declaration.is_found_at_start or module in found_modules):
-            yield (
-                f"The job {key!r} may never run, because web servers do not import its declaration "
-                "when they start. Move it to an installed app's schedules.py, or import it there."
-            )
-
-
-def _modules_that_schedules_import() -> set[str]:
-    """Return the apps' modules ``schedules``, and those from which they have taken a name."""
-    names = {f"{app.name}.schedules" for app in apps.get_app_configs()}
-    for name in names & sys.modules.keys():
-        for value in [*vars(sys.modules[name]).values()]:
-            # Asking anything else for its module could evaluate a lazy object.
-            if type(value) is ModuleType:
-                names.add(value.__name__)
-            elif type(value) is FunctionType:
-                names.add(value.__module__)
-    return names
+    found_modules = modules_that_schedules_import()
+    subjects = [
+        f"The job {key!r}"
+        for key, declaration in [*_declarations.items()]
+        if not declaration.is_found_at_start
+        and getattr(declaration.job, "__module__", None) not in found_modules
+    ]
+    subjects += [f"A job in {module}" for module in unimported_modules_with_jobs()]
+    for subject in subjects:
+        yield (
+            f"{subject} may never run, because web servers do not import its declaration when "
+            "they start. Move it to an installed app's schedules.py, or import it there."
+        )
 
 
 def _log_misplaced_jobs() -> None:

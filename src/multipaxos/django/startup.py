@@ -1,12 +1,16 @@
 """The middleware, which is Django's only hook that runs when a web server starts."""
 
+import os
+import sys
 from collections.abc import Callable
 from inspect import getclosurevars, isfunction, unwrap
+from threading import current_thread
 from typing import Any, NoReturn
 
 from asgiref.sync import AsyncToSync
 from django.core.exceptions import ImproperlyConfigured, MiddlewareNotUsed
 from django.core.handlers.base import BaseHandler
+from django.core.management import CommandError
 
 from multipaxos.django import jobs, options
 from multipaxos.django.circuit_breaker import breaker
@@ -15,10 +19,12 @@ from multipaxos.django.stores import join_now
 from multipaxos.joining.settings import is_isolated
 
 LAYERS_MAX = 1000
+RELOADER_THREAD = "django-main-thread"
+"""The thread in which ``runserver`` loads the project, also with daphne."""
 
 
-class CannotJoinError(ImproperlyConfigured, OSError):
-    """For an OSError, ``runserver`` prints only the message, and exits."""
+class CannotJoinError(ImproperlyConfigured, CommandError):
+    """For a CommandError, ``manage.py`` prints only the message."""
 
 
 def middleware(get_response: Callable[..., Any]) -> NoReturn:
@@ -30,20 +36,29 @@ def middleware(get_response: Callable[..., Any]) -> NoReturn:
     """
     options.require_app()
     if not (is_isolated() or _only_renders_pages(_handler_behind(get_response))):
-        try:
-            join_now()
-        except ImproperlyConfigured as error:
-            raise CannotJoinError(error) from None
+        _join_or_explain()
         if options.uses_sessions():
             session_claim.keep()
         if options.cache_aliases():
-            breaker.start()
+            breaker.delete_left_keys()
         if options.runs_schedules_in_web_processes():
             jobs.start_all()
     raise MiddlewareNotUsed("it only acts at the start")
 
 
 middleware.async_capable = True  # type: ignore[attr-defined]
+
+
+def _join_or_explain() -> None:
+    try:
+        join_now()
+    except ImproperlyConfigured as error:
+        if current_thread().name == RELOADER_THREAD:
+            # An exception would print a traceback, and leave runserver waiting for a changed file.
+            sys.stderr.write(f"Error: {error}\n")
+            sys.stderr.flush()
+            os._exit(1)
+        raise CannotJoinError(error) from None
 
 
 def _only_renders_pages(handler: BaseHandler | None) -> bool:

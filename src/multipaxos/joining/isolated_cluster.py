@@ -25,6 +25,7 @@ from multipaxos.joining import settings
 from multipaxos.joining.api import join, supervisors
 from multipaxos.joining.directory import CONFIG_FILE
 from multipaxos.joining.peer_list import PEER_PORT_OFFSET, PROXY_PORT_OFFSET
+from multipaxos.joining.proxy_connection import ProxyConnector
 from multipaxos.recipes.configuration import Configuration, live_views
 from multipaxos.recipes.leasing.leases import all_lease_sets
 
@@ -65,6 +66,12 @@ class IsolatedTestCluster:
 
     def _is_started(self) -> bool:
         return (self._directory / CONFIG_FILE).exists()
+
+    def start_proxy(self, database: int) -> None:
+        """Start the server and the proxy, and wait until they answer."""
+        self._store.exists("")
+        supervisor = supervisors[self._directory]
+        ProxyConnector(supervisor.start_proxy(database, None)).call("DBSIZE")
 
     def has_data(self) -> bool:
         """Return whether any database has a key. This starts no server."""

@@ -67,12 +67,15 @@ result = chord(square.s(number) for number in range(4))(total.s())
 print("total:", result.get(timeout=100))
 """
 PRIVATE_TESTS = """
+import os
 from asgiref.sync import async_to_sync
 from channels.layers import get_channel_layer
 from hall.tasks import app
 
 class First(TestCase):
     def test_first(self):
+        # Channels would wait only for a second.
+        self.assertIn("proxy.lock", os.listdir(os.path.dirname(os.environ["MULTIPAXOS_CONFIG"])))
         self.assertEqual(app.AsyncResult("id").state, "PENDING")
         app.backend.mark_as_done("id", 7)
         layer = get_channel_layer()

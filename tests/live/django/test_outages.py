@@ -181,3 +181,20 @@ with patch.object(outage_module, "find_working_server", side_effect=[OSError] * 
     wait_until(lambda: not outages._silences)
 assert cache.add("b", 1)
 """)
+
+
+def test_a_running_process_deletes_the_keys_that_a_command_has_dropped(project):
+    site = project.start_script(f"""
+{OLD_VALUES}
+print("is up")
+wait_until(lambda: cache.get("a") is None)
+assert cache.get("kept") == "old"
+""")
+    site.wait_for("is up")
+
+    # Only the command finds no server.
+    project.start_script(
+        DROP_AND_DIE, peers=f"localhost:{project.machine.free_port()}", stopped="1"
+    ).finish()
+
+    site.finish()

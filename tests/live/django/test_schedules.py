@@ -159,3 +159,13 @@ EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
     mails = printed().split("Subject: [Django] ERROR: The job 'flaky'")[1:]
     errors = sorted(mail.partition("OSError")[2].split("trouble in run ")[1][0] for mail in mails)
     assert errors == ["2", "6"]
+
+
+def test_a_job_that_nothing_imports_is_named_by_the_check_and_the_log(project):
+    project.append("hall/cron.py", MISPLACED_JOB)
+
+    checked = project.run_failing("python manage.py check --fail-level WARNING")
+    web = project.start("gunicorn hall.wsgi --bind 127.0.0.1:8000", peers=project.peers)
+
+    assert "W009) A job in hall.cron may never run" in checked
+    web.wait_for("A job in hall.cron may never run")
