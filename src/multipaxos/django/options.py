@@ -127,7 +127,8 @@ def check_no_broker_url() -> None:
         sources.append("the broker's URL in the code that configures Celery")
     if sources:
         raise ImproperlyConfigured(
-            f"CELERY_BROKER_TRANSPORT already names the broker: remove {' and '.join(sources)}"
+            f"CELERY_BROKER_TRANSPORT already names the broker: remove {' and '.join(sources)}. "
+            "If an application fills in a default, set it to None"
         )
 
 

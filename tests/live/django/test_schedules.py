@@ -145,8 +145,10 @@ def test_only_the_first_failure_after_a_success_is_mailed_whichever_process_has_
     project.append("hall/schedules.py", FLAKY_JOB)
     project.configure("""
 DEBUG = False
-ADMINS = [("Ada", "ada@example.org")]
-EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
+ADMINS = ["ada@example.org"]
+if "MAILERS" not in globals():  # From Django 6.1 on, a new project prints its mails.
+    ADMINS = [("Ada", "ada@example.org")]
+    EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
 """)
     project.start("python manage.py migrate").finish()
 

@@ -159,7 +159,7 @@ def test_two_voters_get_a_warning_from_the_check_the_log_and_status(project):
     for voter in voters:
         voter.wait_for("is up")
 
-    check = project.start("python manage.py check --deploy", **a).finish()
+    check = project.start("python manage.py check --deploy --fail-level CRITICAL", **a).finish()
     status = project.start("multipaxos status --timeout 60", **a).finish()
 
     for output in (voters[0].printed, check, status):
