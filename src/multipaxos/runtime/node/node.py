@@ -98,7 +98,7 @@ class Node:
     again.
     """
 
-    def __init__(  # noqa: PLR0913, PLR0915 - its parts and callbacks
+    def __init__(  # noqa: PLR0913 - its parts and callbacks
         self,
         options: ServerOptions,
         *,
@@ -136,113 +136,148 @@ class Node:
         self.first_peer_positions: dict[str, PeerPosition] = {}
         self.warn = warn
         self.is_unoptimized = NON_TEXTBOOK_GROUP in options.without  # As with --plain.
-        self._saves_seen = storage.saves
-        self._saved_at = clock.seconds()
         self.replica = replica
         self.log = OperatorLog(replica, clock.seconds)
         self.internal_errors = InternalErrors(self.uid, clock.seconds)
         self._removal_record = RemovalRecordFile(replica, options.directory, warn)
+        self.certificate = certificate
+        self._poll_timer = Timeout()
+        self._polls = 0
+        self._is_started = False
+
+        # Each part uses only those above it.
+        self._build_messenger()
+        self._build_monitors()
+        self._build_requests()
+        self._build_credentials()
+        self._build_driver(driver_observer, on_halt)
+        self._connect_messenger_to_driver()
+
+    def _build_messenger(self) -> None:
+        """Make what sends to the peers. It can hand on messages only once there is a driver."""
         self.messenger = PeerMessenger(
             self.config,
-            options.uid,
-            lambda *_: None,  # A placeholder: the real message handler is set below.
+            self.options.uid,
+            lambda *_: None,  # A placeholder for the real message handler.
             self.observer.datagram_refused,
-            position=lambda: (replica.chain_id, replica.instance),
+            position=lambda: (self.replica.chain_id, self.replica.instance),
             send_probe=self._send_probe,
-            tcp_only=options.transport == "tcp",
-            custom_messages=custom_messages(replica),
-            rng=replica.rng,
+            tcp_only=self.options.transport == "tcp",
+            custom_messages=custom_messages(self.replica),
+            rng=self.replica.rng,
             on_peer_status=self._on_peer_status,
-            now=clock.seconds,
+            now=self.clock.seconds,
         )
         self.messenger.blocked_tcp.on_change = self.log.report_tcp_status
-        self._repeater = Repeater(replica, clock, self.messenger.repeat)
+        self._repeater = Repeater(self.replica, self.clock, self.messenger.repeat)
         self.messenger.on_repeatable = self._repeater.add
         self.last_heard = self.messenger.last_heard  # The time of each peer's last message.
+        self.fault_injector: FaultyMessenger | None = None
+        if self.options.takes_faults:
+            self.fault_injector = FaultyMessenger(
+                self.messenger, self.reactor.callLater, self.replica.rng, self.observer.dropped
+            )
+
+    def _build_monitors(self) -> None:
+        """Make what judges the peers and the disk, from what the messenger and storage see."""
         self.connectivity = ConnectivityMonitor(
-            replica,
-            clock.seconds,
+            self.replica,
+            self.clock.seconds,
             send_probe=self._send_probe,
             request_catch_up=self._request_catch_up,
             log=self.log,
             advice_for=self.firewall_advice,
         )
-        self.health = Health(replica, self.messenger, clock.seconds)
+        self.health = Health(self.replica, self.messenger, self.clock.seconds)
         self._save_counts = self.health.saves.counts
-        self.key_reloader = ClusterKeyReloader(
-            self.config, self.messenger.encryption, reactor, warn
-        )
-        self.logins = Logins(self.config, reactor, self.log)
-        self.fault_injector: FaultyMessenger | None = None
-        if options.takes_faults:
-            self.fault_injector = FaultyMessenger(
-                self.messenger, reactor.callLater, replica.rng, observer.dropped
-            )
-        self.certificate = certificate
-        # Creating event objects takes time, so the protocol does it only if they are observed.
-        if driver_observer is None and observer.sinks:
-            driver_observer = observer
-        replica.is_watched = driver_observer is not None
-        if isinstance(replica, Express):  # The protocol's optimized fast path.
-            replica.events_are_only_counted = replica.is_watched and not observer.sinks
-        self.change_log = ChangeLog(self.replica.instance, partial(free_gradually, reactor))
-        self.time_slicer = TimeSlicer(reactor)
-        request_trace = observer if observer.sinks else None
+        self._quorum_loss = QuorumLossCheck(self.replica, self.last_heard, self.clock.seconds)
+        self._saves_seen = self.storage.saves
+        self._saved_at = self.clock.seconds()
+
+    def _build_requests(self) -> None:
+        """Make what admits clients' requests, and records the changes for their watches."""
+        self.change_log = ChangeLog(self.replica.instance, partial(free_gradually, self.reactor))
+        self.time_slicer = TimeSlicer(self.reactor)
+        request_trace = self.observer if self.observer.sinks else None
         self.requests = ServerRequests(
-            replica,
-            reactor,
+            self.replica,
+            self.reactor,
             self.time_slicer,
             self.change_log,
             value_bytes_max=self.value_bytes_max,
             trace=request_trace,
-            stopwatch=clock.seconds,
+            stopwatch=self.clock.seconds,
         )
         # If protected, a small database 0 accepts writes even when the storage quota is used up.
-        self.requests.admission.protects_database_0 = options.protects_database_0
+        self.requests.admission.protects_database_0 = self.options.protects_database_0
         if not self.machine.is_built_in:
             # A command of a user-defined state machine is refused until all members support it.
             commands = PeerCommands(
-                replica, self._send_notice, self.connectivity.unresponsive_peers
+                self.replica, self._send_notice, self.connectivity.unresponsive_peers
             )
             self.requests.admission.peer_commands = commands
-        self.users_reloader = UsersReloader(
-            self.config, self.logins, reactor, warn, replica=replica, requests=self.requests
+
+    def _build_credentials(self) -> None:
+        """Make what checks logins, and rereads the cluster's key and users."""
+        self.key_reloader = ClusterKeyReloader(
+            self.config, self.messenger.encryption, self.reactor, self.warn
         )
+        self.logins = Logins(self.config, self.reactor, self.log)
+        self.users_reloader = UsersReloader(
+            self.config,
+            self.logins,
+            self.reactor,
+            self.warn,
+            replica=self.replica,
+            requests=self.requests,
+        )
+
+    def _build_driver(
+        self, driver_observer: Observer | None, on_halt: Callable[[str], None]
+    ) -> None:
+        """Make what runs the replica, and answers the requests."""
+        # Creating event objects takes time, so the protocol does it only if they are observed.
+        if driver_observer is None and self.observer.sinks:
+            driver_observer = self.observer
+        self.replica.is_watched = driver_observer is not None
+        if isinstance(self.replica, Express):  # The protocol's optimized fast path.
+            self.replica.events_are_only_counted = (
+                self.replica.is_watched and not self.observer.sinks
+            )
         self.driver = self.requests.driver = self._make_driver(
             DriverHost(
                 on_answer=self.requests.answer,
-                stopwatch=clock.seconds,
+                stopwatch=self.clock.seconds,
                 on_saved=self.record_save,
                 on_halt=partial(self._on_halted, on_halt),
                 on_changes=self.change_log.record,
                 on_learned=self.link_learned,
                 on_exception=lambda: self.halt_after_error(sys.exception()),
                 on_cluster_config=self._membership_changed,
-                on_warning=warn,
+                on_warning=self.warn,
                 on_idle=self.requests.resume,
                 peers_busy_seconds=self.messenger.large_messages.busy_seconds,
             ),
             driver_observer,
         )
+        self._link_thread = self.replica.background = SlowLinkThread(
+            self.driver, self.change_log, self.reactor, self.clock.seconds
+        )
+        self.observer.began = lambda: self.driver.event_started_at
+
+    def _connect_messenger_to_driver(self) -> None:
+        """Let the peers' messages reach the driver, and notify servers of their removal."""
         self.messenger.on_large_message = self.driver.expect_slow_save
         self.messenger.accepts_large_request = self._accepts_large_request
         self.messenger.preprocess = self._preprocess_large_message
-        self._link_thread = replica.background = SlowLinkThread(
-            self.driver, self.change_log, reactor, clock.seconds
-        )
         self.messenger.on_envelopes = self._receive
         self._removal_notifier = RemovalNotifier(
-            replica, self.messenger, self.connectivity, self.config, warn
+            self.replica, self.messenger, self.connectivity, self.config, self.warn
         )
         self.messenger.on_datagram_refused = self._removal_notifier.on_message_refused
         self.messenger.on_removal_notice = lambda notice, source: self.driver.run(
-            notice.apply_to, replica, source
+            notice.apply_to, self.replica, source
         )
-        observer.began = lambda: self.driver.event_started_at
-        self._quorum_loss = QuorumLossCheck(replica, self.last_heard, clock.seconds)
-        self._poll_timer = Timeout()
-        self._polls = 0
-        self._is_started = False
 
     def _make_driver(self, host: DriverHost, driver_observer: Observer | None) -> Driver:
         """
