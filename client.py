@@ -19,4 +19,5 @@ except ModuleNotFoundError as missing:
 if __name__ == "__main__":
     if {"-h", "--help"} & {*sys.argv} and "--" not in sys.argv:
         sys.stdout.write(f"{__doc__}\n".lstrip())
-    main(["client", *sys.argv[1:]], prog_name="multipaxos")
+    advice = "This is the service's client. For the example's servers, use example/client.py."
+    main(["client", *sys.argv[1:]], prog_name="multipaxos", obj=advice)

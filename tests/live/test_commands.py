@@ -8,6 +8,7 @@ for the teaching implementation in example/.
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -18,7 +19,7 @@ import pytest
 from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
 from tests.live.fork_server import sighup_disposition
 
-from multipaxos.instruments.cli.server_harness import wait_until, write_config
+from multipaxos.instruments.cli.server_harness import free_ports, wait_until, write_config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
@@ -279,3 +280,19 @@ def test_the_root_script_is_the_client_command(cluster: LiveCluster) -> None:
 
     assert client.returncode == 0
     assert client.stdout.endswith("= short\n")
+    assert "example" not in client.stderr
+
+
+def test_the_root_client_points_to_the_examples_when_it_reaches_nobody(tmp_path: Path) -> None:
+    peer_port, client_port = free_ports(2, socket.SOCK_STREAM)
+    config = tmp_path / "cluster.toml"
+    config.write_text(
+        f'cluster = "test"\n[servers.A]\npeer = "127.0.0.1:{peer_port}"\n'
+        f'client = "127.0.0.1:{client_port}"\n'
+    )
+    script = Path(__file__).parents[2] / "client.py"
+    command = [sys.executable, str(script), "A", "x", "--config", str(config)]
+
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert (result.returncode, "use example/client.py" in result.stderr) == (1, True)

@@ -60,9 +60,11 @@ def client(
             with explain_long_wait(targets), warn_on_interrupt():
                 outcome = connection.propose(value, timeout_seconds=timeout_seconds)
     except NotReachableError as error:
-        raise CliFailureError(
-            f"Server {uid} cannot be reached: {error}. Nothing was sent."
-        ) from error
+        message = f"Server {uid} cannot be reached: {error}. Nothing was sent."
+        # The script client.py passes advice for those who have mistaken it for the example's.
+        if advice := click.get_current_context().obj:
+            message += f"\n{advice}"
+        raise CliFailureError(message) from error
     except OtherServerError as error:  # A server other than *uid* answers at the address.
         raise BadInputError(f"{error}. Nothing was written.") from error
     except ClientError as error:
