@@ -158,6 +158,12 @@ def checked_by_another_test(_block: Block, _directory: Path) -> None:
     """Do nothing. See test_generated_blocks_match_the_code, or the test that ``CHECKS`` names."""
 
 
+def check_box_widths(block: Block, _directory: Path) -> None:
+    """Require that the right edge of a drawing's box is straight."""
+    widths = {len(line) for line in block.text.splitlines() if line.startswith(("|", "+"))}
+    assert len(widths) == 1
+
+
 def check_layers(block: Block, _directory: Path) -> None:
     """Compare the layers with those that import-linter enforces, the highest first."""
     pyproject = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
@@ -253,6 +259,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "text picture": checked_by_another_test,
     "text one-value": checked_by_another_test,  # tests/spec compares it.
     "text exchange": check_attack_transcript,
+    "text processes": check_box_widths,
     "text layers": check_layers,
     "text runtime-layers": check_layers,
     "text machine-layers": check_layers,
