@@ -25,7 +25,7 @@ class MasterStrategy(BaseReplicatedValue):
         return self.host.now() < self.trusted_until
 
     def receive_propose(self, sender: PeerID, message: Propose) -> None:
-        """Take a client's value as master. Otherwise, say who is."""
+        """Take a client's value as master. Otherwise, say who may be."""
         if self.is_master:
             super().receive_propose(sender, message)
         else:
@@ -33,8 +33,8 @@ class MasterStrategy(BaseReplicatedValue):
 
     def _refuse(self, value: str) -> None:
         master = self.state.last_link.master
-        reason = "no master is elected" if master in (None, self.uid) else f"the master is {master}"
-        self.host.log(f"refused {value!r}: {reason}")
+        advice = "" if master in (None, self.uid) else f"; the newest link names {master}"
+        self.host.log(f"refused {value!r}: {self.uid} holds no lease{advice}")
 
     def link_for(self, value: str) -> Link:
         """Name this server as master in every link that it proposes."""

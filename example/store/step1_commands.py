@@ -56,9 +56,9 @@ class Commands(BaseReplicatedValue):
         super().receive_propose(client, Propose(tag))
         if tag not in self.waiting:
             del self.pending[tag]
-            reason = f"{self.uid} is too busy, or no master is elected"
+            reason = f"{self.uid} is too busy, or holds no lease"
             if self.state.last_link.master not in (None, self.uid):
-                reason = f"the master is {self.state.last_link.master}"
+                reason = f"the newest link names {self.state.last_link.master} as master"
             self.send(client, Answer(reason, "refused"))
 
     def link_for(self, value: str) -> Link:

@@ -188,7 +188,7 @@ def a_catch_up_carries_the_value_and_the_lease(example: Any) -> None:
     cluster.propose("C", "y")
 
     assert values(cluster)["C"] == "x"
-    assert console(cluster, "C")[-1] == "refused 'y': the master is A"
+    assert console(cluster, "C")[-1] == "refused 'y': C holds no lease; the newest link names A"
     assert not sent_messages(cluster, Prepare)
 
 

@@ -17,7 +17,7 @@ from tests.example.guide import GUIDE, STORE_GUIDE, blocks, solution
 from tests.example.loading import Edit, load_example, load_with_mixin
 
 from multipaxos.cli import main
-from multipaxos.instruments.example import FILES, example_folder
+from multipaxos.instruments.example import FILES, PAXOS_FILE, example_folder
 from multipaxos.instruments.example.checking import generate_runs
 
 ROOT = Path(__file__).parents[2]
@@ -194,20 +194,77 @@ def test_a_folder_without_the_example_is_not_checked(tmp_path: Path) -> None:
     assert (refused.exit_code, "is no copy of the example" in refused.output) == (2, True)
 
 
-def test_a_copy_that_shadows_composable_paxos_is_not_checked(tmp_path: Path) -> None:
-    """The copy's servers would import the local module, but the check the installed package."""
+IGNORED_PROMISE = Edit(
+    "P1a.)\n        if message.proposal_id < self.state.promised_id:", "P1a.)\n        if False:"
+)
+# The copy's own comparisons would then find nothing wrong with a broken promise.
+NOTHING_IS_LOWER = Edit(
+    "    def __str__", "    def __lt__(self, other): return False\n    def __str__"
+)
+
+
+def write_copy(folder: Path, paxos_edit: Edit) -> None:
+    CliRunner().invoke(main, ["example", str(folder)])
+    source = (folder / "composable_paxos.py").read_text("utf-8")
+    assert source.count(paxos_edit.old) == 1
+    (folder / "composable_paxos.py").write_text(source.replace(*paxos_edit), "utf-8")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("edit", [IGNORED_PROMISE, NOTHING_IS_LOWER])
+def test_the_check_judges_the_copys_paxos_by_its_own(tmp_path: Path, edit: Edit) -> None:
+    write_copy(tmp_path, edit)
+    command = [sys.executable, "-m", "multipaxos", "example", "--check", "."]
+
+    process = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert process.returncode == 1
+    assert "against the rule" in process.stderr, process.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("edit, code", [(Edit("# Requests are", "#"), 0), (IGNORED_PROMISE, 1)])
+def test_the_copys_test_needs_only_the_standard_library(tmp_path: Path, edit: Edit, code) -> None:
+    write_copy(tmp_path, edit)
+    command = [sys.executable, "-S", "-E", "test_agreement.py"]
+
+    process = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert "Ran 1 test" in process.stderr
+    assert (process.returncode, "has two values" in process.stderr) == (code, bool(code))
+
+
+def test_a_copy_of_an_earlier_release_is_checked_with_the_installed_paxos(tmp_path: Path) -> None:
     CliRunner().invoke(main, ["example", str(tmp_path)])
-    (tmp_path / "composable_paxos.py").touch()
+    (tmp_path / "composable_paxos.py").unlink()
+    (tmp_path / "test_agreement.py").unlink()
 
-    refused = CliRunner().invoke(main, ["example", "--check", str(tmp_path)])
+    assert check_copy(tmp_path)[0] == 0
 
-    assert (refused.exit_code, "write a mixin" in refused.output) == (2, True)
+
+@pytest.mark.parametrize(
+    "bases, is_hidden",
+    [
+        ("ResolutionStrategy, SyncStrategy, Mine", True),
+        ("Mine, ResolutionStrategy, SyncStrategy", False),
+    ],
+)
+def test_a_mixin_behind_the_base_class_gets_a_warning(tmp_path: Path, bases, is_hidden) -> None:
+    CliRunner().invoke(main, ["example", str(tmp_path)])
+    server = tmp_path / "server.py"
+    mixin = f"class Mine:\n    def start(self): super().start()\nclass Server({bases})"
+    source = server.read_text("utf-8")
+    server.write_text(source.replace("class Server(ResolutionStrategy, SyncStrategy)", mixin))
+
+    _, output = check_copy(tmp_path)
+
+    assert ("Write 'class Mine(BaseReplicatedValue)'" in output) == is_hidden
 
 
 def test_a_copy_never_overwrites_a_change(tmp_path: Path) -> None:
     copy = tmp_path / "my paxos"
     assert CliRunner().invoke(main, ["example", str(copy)]).exit_code == 0
-    assert {path.name for path in copy.iterdir()} == {*FILES, "store"}
+    assert {path.name for path in copy.iterdir()} == {*FILES, PAXOS_FILE, "store"}
     (copy / "server.py").write_text("mine")
 
     again = CliRunner().invoke(main, ["example", str(copy)])
@@ -235,6 +292,6 @@ def test_a_wheel_writes_a_copy_too(tmp_path: Path) -> None:
     copy = [sys.executable, "-m", "multipaxos", "example", "../copy"]
     subprocess.run(copy, cwd=tmp_path / "site", check=True, capture_output=True)
 
-    assert {path.name for path in (tmp_path / "copy").iterdir()} == {*FILES, "store"}
+    assert {path.name for path in (tmp_path / "copy").iterdir()} == {*FILES, PAXOS_FILE, "store"}
     assert (tmp_path / "copy/config.py").read_text() == "from the wheel"
     assert (tmp_path / "copy/store/step3_reads.py").is_file()

@@ -197,7 +197,7 @@ def test_the_fullest_store_fits_a_datagram_and_can_be_emptied(letter: str) -> No
 
 def test_a_follower_names_the_master_in_its_refusal() -> None:
     store = StoreCluster(master=True)
-    assert "no master is elected" in store.execute("set", "k", "x", "ann/1")
+    assert "holds no lease" in store.execute("set", "k", "x", "ann/1")
     store.run(2)
     master = store.hosts["A"].disk.last_link.master
 
@@ -205,7 +205,10 @@ def test_a_follower_names_the_master_in_its_refusal() -> None:
         store.send_command(uid, "client", "set", "k", "x", "ann/1")
 
         (answer,) = store.answers(uid, "client")
-        assert (answer.status, answer.text) == ("refused", f"the master is {master}")
+        assert (answer.status, answer.text) == (
+            "refused",
+            f"the newest link names {master} as master",
+        )
 
 
 @pytest.mark.parametrize("name", ["client", "step1_commands", "step2_retries", "step3_reads"])

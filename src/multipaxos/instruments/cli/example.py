@@ -6,13 +6,20 @@ from pathlib import Path
 
 import click
 
+from composable_paxos import paxos
 from multipaxos.cli.framework.entry_point import (
     BadInputError,
     CliFailureError,
     report_write_errors,
 )
 from multipaxos.configuration.advice import shell_quote
-from multipaxos.instruments.example import FILES, KEY_VALUE_STORE_FOLDER, example_folder
+from multipaxos.instruments.example import (
+    FILES,
+    KEY_VALUE_STORE_FOLDER,
+    OPTIONAL_FILES,
+    PAXOS_FILE,
+    example_folder,
+)
 from multipaxos.system.platforms import IS_WINDOWS
 
 
@@ -39,12 +46,9 @@ def _check_copy(copy: Path) -> None:
     from multipaxos.instruments.example.checking import RUNS, first_failure
     from multipaxos.instruments.example.watchdog import exit_if_stuck
 
-    missing = [name for name in FILES if name.endswith(".py") and not (copy / name).is_file()]
+    missing = [name for name in FILES if not (name in OPTIONAL_FILES or (copy / name).is_file())]
     if missing:
         raise BadInputError(f"{copy} is no copy of the example: it has no {missing[0]}.")
-    # composable_paxos is our single-decree Paxos library, which the example imports.
-    if (copy / "composable_paxos.py").exists() or (copy / "composable_paxos/__init__.py").exists():
-        raise BadInputError(f"The check cannot use the composable_paxos in {copy}; write a mixin.")
     with exit_if_stuck(copy):
         failure = first_failure(copy, warn=lambda text: click.echo(f"Warning: {text}", err=True))
     if failure:
@@ -54,7 +58,8 @@ def _check_copy(copy: Path) -> None:
 
 
 def _write_copy(target: Path) -> None:
-    existing = [name for name in (*FILES, KEY_VALUE_STORE_FOLDER) if os.path.lexists(target / name)]
+    names = (*FILES, PAXOS_FILE, KEY_VALUE_STORE_FOLDER)
+    existing = [name for name in names if os.path.lexists(target / name)]
     if existing:
         raise BadInputError(
             f"{target} has {existing[0]} already, so nothing was written. Name another directory."
@@ -68,6 +73,7 @@ def _write_copy(target: Path) -> None:
         (target / KEY_VALUE_STORE_FOLDER).mkdir(parents=True)
         for name in (*FILES, f"{KEY_VALUE_STORE_FOLDER}/README.md", *store_files):
             (target / name).write_bytes((source / name).read_bytes())
+        (target / PAXOS_FILE).write_bytes(Path(paxos.__file__).read_bytes())
     click.echo(f"Wrote the example to {target}. Read its README.md, or start a server there:")
     click.echo(f"  {shell_quote(sys.executable)} server.py A")
     if IS_WINDOWS and shell_quote(sys.executable) != sys.executable:

@@ -16,8 +16,12 @@ FILES = (
     "server.py",
     "messenger.py",
     "client.py",
+    "test_agreement.py",
 )
 """The example's files, in reading order."""
+PAXOS_FILE = "composable_paxos.py"
+"""A copy also gets single-decree Paxos, under the name of the package that it then replaces."""
+OPTIONAL_FILES = ("README.md", "test_agreement.py")
 KEY_VALUE_STORE_FOLDER = "store"
 
 

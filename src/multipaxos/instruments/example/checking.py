@@ -16,6 +16,7 @@ from multipaxos.instruments.example.nemesis import NemesisAction
 from multipaxos.instruments.example.random_runs import ExampleRun
 from multipaxos.instruments.example.refinement import BrokenRule
 from multipaxos.instruments.example.run_diagram import draw_diagram
+from multipaxos.instruments.example.translation import installed_paxos_hidden
 from multipaxos.instruments.simulation.delta_debugging import minimize
 
 RUNS = 800
@@ -29,7 +30,7 @@ SIMILARITY_MIN = 0.8
 def first_failure(folder: Path, *, warn: Callable[[str], None]) -> str | None:
     """Import and check the copy in *folder*. Return a description of its failure, or None."""
     sys.path.insert(0, str(folder))
-    with redirect_stdout(None):
+    with redirect_stdout(None), installed_paxos_hidden():
         try:
             core = import_module("replicated_value")
             messenger = import_module("messenger")
@@ -37,7 +38,7 @@ def first_failure(folder: Path, *, warn: Callable[[str], None]) -> str | None:
         except (Exception, SystemExit) as error:  # noqa: BLE001 - it is the user's code.
             return f"It cannot be imported.\n{_format_error(error, folder)}"
         example = SimpleNamespace(**vars(servers) | vars(core) | vars(messenger))
-        for warning in _misspelt_hooks(example, folder):
+        for warning in (*_misspelt_hooks(example, folder), *_hidden_hooks(example)):
             warn(warning)
         try:
             run = shortest_failure(generate_runs(example, range(RUNS)))
@@ -62,6 +63,20 @@ def _misspelt_hooks(example: Any, folder: Path) -> Iterator[str]:
             if isfunction(method) and name not in hooks | called and not name.startswith("__"):
                 for hook in get_close_matches(name, hooks, n=1, cutoff=SIMILARITY_MIN):
                     yield f"nothing calls {cls.__name__}.{name}. Did you mean {hook}?"
+
+
+def _hidden_hooks(example: Any) -> Iterator[str]:
+    """Describe each override that is behind the base class, which never calls ``super()``."""
+    base = example.BaseReplicatedValue
+    lines = [getattr(example, name, base).__mro__ for name in ("Server", "MasterServer")]
+    hidden = (cls for line in lines if base in line for cls in line[line.index(base) + 1 : -1])
+    for cls in dict.fromkeys(hidden):
+        for name, method in vars(cls).items():
+            if isfunction(method) and name in vars(base):
+                yield (
+                    f"nothing calls {cls.__name__}.{name}, because BaseReplicatedValue is before "
+                    f"it in line. Write 'class {cls.__name__}(BaseReplicatedValue)'."
+                )
 
 
 def generate_runs(example: Any, seeds: Iterable[int]) -> Iterator[ExampleRun]:

@@ -10,6 +10,7 @@ from composable_paxos import Accept, Message, PeerID, Prepare, Promise
 from multipaxos.instruments.example.refinement import ExampleRefinementChecker, SentMessage, require
 from multipaxos.instruments.example.request_tracker import RequestTracker
 from multipaxos.instruments.example.run_diagram import Row
+from multipaxos.instruments.example.translation import translate_message
 
 DELAY_SECONDS = 0.001
 EVENTS_MAX = 100_000
@@ -78,14 +79,14 @@ class ExampleCluster:
         # This row is removed below, unless a check raises first.
         self.add_history_row(sent.sender, f"sends {sent.description}")
         self.checker.note_sent(sent, self.hosts[sent.sender].disk)
-        if not isinstance(sent.message, Message):  # It is not a message of basic Paxos.
+        if not isinstance(sent.translated, Message):  # It is not a message of basic Paxos.
             self.requests.forwarded.add(str(getattr(sent.message, "value", "")))
         same_kind = self.sent_by_route_and_type[sent.sender, sent.receiver, type(sent.message)]
         if sent.receiver in self.hosts and not same_kind:  # Try the example's wire encoding.
             datagram = self.example.encode(sent.instance, sent.message)
             self.example.decode(datagram, self.example.MasterServer)
         row = self.history.pop()
-        if isinstance(sent.message, Prepare | Accept):
+        if isinstance(sent.translated, Prepare | Accept):
             self.history.append(row._replace(request=sent.description))
         self.sent.append(sent)
         same_kind.append(sent)
@@ -102,9 +103,9 @@ class ExampleCluster:
             # It is left over from a run with master election. A real server ignores it too.
             return
         self.add_history_row(sent.sender, sent.description, sent.receiver)
-        if isinstance(sent.message, Promise):
+        if isinstance(sent.translated, Promise):
             receiver = self.checker.server(sent.receiver)
-            self.checker.on_promise_received(receiver, sent.instance, sent.message)
+            self.checker.on_promise_received(receiver, sent.instance, sent.translated)
         host.handle_event(host.server.receive, sent.sender, sent.instance, sent.message)
 
     def timers(self) -> list[tuple[float, PeerID, str]]:
@@ -178,7 +179,10 @@ class SimulatedHost:
         """Hand *message* to the network."""
         prefix = f"link {instance}: " if instance > 1 else ""
         description = prefix + self.cluster.example.describe(message)
-        self.cluster.send(SentMessage(self.uid, receiver, instance, message, description))
+        translated = translate_message(message)
+        self.cluster.send(
+            SentMessage(self.uid, receiver, instance, message, translated, description)
+        )
 
     def save(self, state: Any) -> None:
         """Check *state*, and write it to the simulated disk."""

@@ -95,14 +95,14 @@ class Nemesis:
         deliverable = [
             sent
             for sent in self._not_partitioned(self._undelivered)
-            if type(sent.message) is not self._blocked_message_type
+            if type(sent.translated) is not self._blocked_message_type
         ]
         if not deliverable:
             return None
         window = random.choice([4, 4, 40])  # Favour recent messages.
         sent = random.choice(deliverable[-window:])
         self._undelivered.remove(sent)
-        if isinstance(sent.message, Accept) and random.random() < self._isolate_proposer_chance:
+        if isinstance(sent.translated, Accept) and random.random() < self._isolate_proposer_chance:
             self._isolate(sent.sender)  # Paxos is at its hardest when only some have voted.
         message_type = type(sent.message)
         same_kind = self.cluster.sent_by_route_and_type[sent.sender, sent.receiver, message_type]

@@ -10,6 +10,7 @@ from multipaxos.instruments.example.cluster import DELAY_SECONDS, ExampleCluster
 from multipaxos.instruments.example.nemesis import Nemesis, NemesisAction
 from multipaxos.instruments.example.refinement import CLOCK_DRIFT_MAX, BrokenRule, require
 from multipaxos.instruments.example.run_diagram import Row, without_redundant_sends
+from multipaxos.instruments.example.translation import translate_votes
 
 MODES = ("without --master", "with --master")
 PROGRESS_TIMEOUT_SECONDS = 300
@@ -145,7 +146,9 @@ class ExampleRun:
         cluster.add_history_row("", FAULT_FREE_BANNER)
         cluster.should_drop = lambda _: False
         # Accepts take longer, so that a competing proposer's Prepare can overtake them.
-        cluster.delay = lambda sent: DELAY_SECONDS * (5 if isinstance(sent.message, Accept) else 1)
+        cluster.delay = lambda sent: (
+            DELAY_SECONDS * (5 if isinstance(sent.translated, Accept) else 1)
+        )
         if cluster.checker.quorums.can_decide({*self.uids} - {*minority}):
             for uid in minority:
                 cluster.add_history_row(uid, "crashes for good")
@@ -179,7 +182,7 @@ class ExampleRun:
             pending = requests.unanswered[host.uid] - requests.written.keys() - requests.forwarded
             for value in sorted(pending):
                 yield f"{host.uid} has neither written {value!r} nor printed why not"
-            if host.disk.acceptor.accepted_id != LOWEST:
+            if translate_votes(host.disk.acceptor).accepted_id != LOWEST:
                 yield f"what {host.uid} has accepted is still undecided"
             if any(other.disk.instance > host.disk.instance for other in running):
                 yield f"{host.uid} is still behind the others"

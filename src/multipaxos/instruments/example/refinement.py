@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, PeerID, Prepare, Promise
+from multipaxos.instruments.example.translation import translate_votes
 from multipaxos.instruments.invariants.quorums import QuorumTables
 from multipaxos.instruments.invariants.refinement import (
     NO_MASTER,
@@ -41,7 +42,9 @@ class SentMessage(NamedTuple):
     receiver: PeerID
     instance: int
     message: Any
-    description: str = ""
+    translated: Any
+    """The message as the checker reads it; see :mod:`.translation`."""
+    description: str
 
 
 class ExampleRefinementChecker(RefinementChecker):
@@ -101,13 +104,13 @@ class ExampleRefinementChecker(RefinementChecker):
         """Check a message against its sender's *disk*, and against all earlier steps."""
         server = self.server(sent.sender)
         number = sent.instance
-        message = sent.message
+        message = sent.translated
         if isinstance(message, Prepare):
             self.on_prepare(server, number, to_spec_ballot(message.proposal_id))
         elif isinstance(message, Accept):
             self.on_propose(server, number, message.proposal_id, message.value)
         elif isinstance(message, Promise | Accepted) and message.acceptor == server.uid:
-            votes = disk.acceptor
+            votes = translate_votes(disk.acceptor)
             saved = votes.promised_id if isinstance(message, Promise) else votes.accepted_id
             is_saved = (disk.instance, saved) >= (number, message.proposal_id)
             require("save-first", is_saved, "a promise or a vote must be on disk before it leaves")
@@ -115,10 +118,11 @@ class ExampleRefinementChecker(RefinementChecker):
     def note_saved(self, uid: PeerID, old: Any, new: Any) -> None:
         """Check a change of the disk of *uid*."""
         server = self.server(uid)
-        votes = new.acceptor
+        votes = translate_votes(new.acceptor)
+        was_accepted = translate_votes(old.acceptor).accepted_id
         if new.instance != old.instance:
             self.on_learn(server, new.instance - 1, new.last_link)
-        elif votes.accepted_id.uid == uid and votes.accepted_id != old.acceptor.accepted_id:
+        elif votes.accepted_id.uid == uid and votes.accepted_id != was_accepted:
             # A server's Accept to itself need not pass through the network.
             self.on_propose(server, new.instance, votes.accepted_id, votes.accepted_value)
         self.on_disk_state(server, new.instance, votes)
