@@ -91,6 +91,20 @@ def _with_versions(name: str, python: str, versions: str, *tests: Tests) -> Part
     return Part(name, tests, needs=needs, pytest=f"build/{name}/bin/pytest")
 
 
+def _on_python(name: str, python: str, versions: str) -> Part:
+    """
+    Return a part that repeats the unit tests, and the first look at real servers and at Django.
+
+    From Python 3.14 on, those use the stand-in for ``immutables``. Only afterwards is that package
+    compiled, for the tests that compare both.
+    """
+    maps = "tests/chain/test_maps.py"
+    units = replace(UNITS, without=(*UNITS.without, maps))
+    install = f"build/uv/bin/uv pip install --quiet --system-certs --python build/{name} immutables"
+    command = f"{install} && build/{name}/bin/pytest --color=no {maps}"
+    return replace(_with_versions(name, python, versions, units, SMOKE_AND_DJANGO), command=command)
+
+
 def _marked_release(paths: tuple[str, ...]) -> Tests:
     return Tests(paths, marked=("release",), unmarked=())
 
@@ -183,11 +197,11 @@ TIERS = {
         Part("storm", command=f"{PYTHON} -m tools.storm", runs_alone=True),
         Part("storm-tests", (Tests(STORM_TESTS, options=_in_workers(3)),)),
         *(
-            _with_versions(f"python-{version}", version, "pinned", UNITS, SMOKE_AND_DJANGO)
+            _on_python(f"python-{version}", version, "pinned")
             for version in PYTHONS
             if version != OWN_VERSION
         ),
-        _with_versions("newest", NEWEST_FOR_CI, "newest", UNITS, SMOKE_AND_DJANGO),
+        _on_python("newest", NEWEST_FOR_CI, "newest"),
         _with_versions("oldest", PYTHONS[0], "oldest", UNITS, Tests(SMOKE)),
         _with_versions("oldest-django", PYTHONS[0], "oldest-django", DJANGO),
         Part("wheels", (Tests(_paths("packaging"), DEPLOYMENT_FILES),)),
