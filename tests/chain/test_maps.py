@@ -160,3 +160,14 @@ def test_a_python_without_the_trie_asks_for_immutables(monkeypatch: pytest.Monke
 
     with pytest.raises(ImportError, match="install the package immutables"):
         runpy.run_path(trie_map.__file__)
+
+
+@each_map
+def test_a_replicated_error_names_a_view_alike_with_either_map(
+    kind: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(maps, "Map", kind)
+    views = [getattr(kind(a=1), name)() for name in ("keys", "values", "items")]
+
+    assert [*map(maps.type_name, views)] == ["keys", "values", "items"]
+    assert maps.type_name(iter(views[2])) == "items_iterator"

@@ -123,11 +123,20 @@ def test_a_pickle_of_the_real_package_is_loaded(
     assert output == "True"
 
 
+def test_a_pickle_of_the_stand_in_names_the_real_package(
+    wheels: dict[Path, Path], tmp_path: Path
+) -> None:
+    program = "import pickle, multipaxos; print(pickle.dumps(multipaxos.Map(a=1), 0))"
+
+    assert "cimmutables\\nMap" in Environment(tmp_path, wheels[ROOT]).run(program)
+
+
 def test_type_checkers_know_the_stand_in(wheels: dict[Path, Path], tmp_path: Path) -> None:
     environment = Environment(tmp_path / "venv", wheels[CLIENT])
     program = (
         "import typing, immutables, multipaxos\n"
         "stock: immutables.Map[str, int] = multipaxos.Map({'lamp': 1})\n"
+        "typing.assert_type(immutables.Map(a=1), immutables.Map[str, int])\n"
         "typing.assert_type(stock.set('desk', 2).mutate().finish().get('lamp'), int | None)"
     )
     options = "--strict", "--python-executable", environment.python

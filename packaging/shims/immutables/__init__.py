@@ -35,3 +35,5 @@ else:
 
     # The pickles of the real package name these modules.
     sys.modules[f"{__name__}._map"] = sys.modules[f"{__name__}.map"] = _trie_map
+    # Earlier releases, and programs without multipaxos, can then load our pickles.
+    Map.__module__ = __name__

@@ -25,6 +25,7 @@ from multipaxos.joining.peer_list import Entry, format_entries
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.node.status import WAITS_TO_BE_ADDED
 from multipaxos.runtime.operations.restore import backup_path
+from multipaxos.runtime.operations.startup_warnings import slow_map_warning
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.server import Server
 from multipaxos.system.native import native
@@ -84,6 +85,8 @@ class ReplicaStatusReporter:
                 "replicas do the same, each of them has data of its own"
             )
             server.log.warning_event("founding alone", text)
+        if warning := slow_map_warning():  # The application sees only warnings, not the banner.
+            server.log.warning_event("slow map", warning)
         self._poll(server)
 
     def on_failed(self, reason: str, *, is_permanent: bool) -> None:

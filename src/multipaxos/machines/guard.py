@@ -20,7 +20,7 @@ from typing_extensions import override
 from multipaxos.machines.changed_keys import unshared_items
 from multipaxos.machines.fresh_stack import with_enough_stack
 from multipaxos.machines.json_values import is_same
-from multipaxos.machines.maps import Map
+from multipaxos.machines.maps import Map, type_name
 from multipaxos.machines.state_machine import (
     RESULT_DEPTH_MAX,
     Change,
@@ -222,7 +222,7 @@ class GuardedMachine(StateMachine):
                 break
             culprit = invalid_items[0]
         self._report(TypeError(f"apply {problem}, because of this {type(culprit).__name__} in it"))
-        return Failure(f"ERR the state machine {problem}: its type is {type(value).__name__}")
+        return Failure(f"ERR the state machine {problem}: its type is {type_name(value)}")
 
     def _undeclared_key_failure(self, command: Command, old: State, new: State) -> Failure:
         problem = "returns a state that is no Map"

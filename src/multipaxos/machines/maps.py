@@ -17,7 +17,7 @@ else:
     except ModuleNotFoundError:
         from multipaxos.machines.trie_map import Map
 
-__all__ = ["BRANCH_TYPE_NAMES", "Map", "root_nodes"]
+__all__ = ["BRANCH_TYPE_NAMES", "Map", "root_nodes", "type_name"]
 
 BRANCH_TYPE_NAMES = frozenset(
     f"{library}_{kind}_node"
@@ -25,6 +25,22 @@ BRANCH_TYPE_NAMES = frozenset(
     for kind in ("array", "bitmap", "collision")
 )
 """The class names of a map's inner nodes, in ``immutables`` and in the stand-in."""
+_ORIGINAL_TYPE_NAMES = {
+    "MapKeys": "keys",
+    "MapValues": "values",
+    "MapItems": "items",
+    "keys": "keys_iterator",
+    "values": "values_iterator",
+    "items": "items_iterator",
+}
+"""What ``immutables`` calls the stand-in's views and iterators."""
+
+
+def type_name(value: object) -> str:
+    """Return the name of the type of *value*, which is the same with either class of map."""
+    name = type(value).__name__
+    is_stand_in = hasattr(Map, "_trie")
+    return _ORIGINAL_TYPE_NAMES.get(name, name) if is_stand_in else name
 
 
 def root_nodes(entries: object) -> list[Any]:

@@ -50,7 +50,13 @@ class Map(_Base[K, V_co]):
     __reversed__ = None
     _hash: int
 
-    def __init__(self, items: _Items[K, V_co] = (), /, **keywords: V_co) -> None:
+    @overload
+    def __init__(self, /) -> None: ...
+    @overload
+    def __init__(self: "Map[str, T]", /, **keywords: T) -> None: ...
+    @overload
+    def __init__(self, items: _Items[K, V_co], /, **keywords: V_co) -> None: ...
+    def __init__(self, items: Any = (), /, **keywords: Any) -> None:
         if type(items) is Map:
             self._trie: Any = _updated(items._trie, (), keywords)
         else:

@@ -76,7 +76,7 @@ def slow_map_warning() -> str | None:
     if Map.__module__ != "immutables.map":
         return None
     if sys.version_info >= (3, 14):
-        remedy = "multipaxos no longer needs it, so run 'pip uninstall immutables'"
+        remedy = "unless another library needs it, run 'pip uninstall immutables'"
     else:
         remedy = "run 'pip install --force-reinstall --only-binary :all: immutables'"
     return f"the package immutables lacks its C extension, which slows this server down: {remedy}"
