@@ -19,8 +19,10 @@ def test_the_documents_say_how_large_each_part_is() -> None:
     instruments = count_lines("src/multipaxos/instruments")
     # The replicated log, its protocol extensions, and its optimizations.
     protocol = count_lines(*(f"src/multipaxos/{name}" for name in ("chain", "strategies", "speed")))
+    example = count_lines("example") - count_lines("example/store")
+    example_test = read("example/test_agreement.py").count("\n")
     sizes = {
-        "all of multi-Paxos in # lines": count_lines("example") - count_lines("example/store"),
+        "all of multi-Paxos in # lines": example - example_test,
         "# for Paxos itself": count_lines("src/composable_paxos"),
         "The lab has # lines": lab,
         "# for the simulator": instruments - lab,
