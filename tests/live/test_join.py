@@ -271,7 +271,8 @@ until_it_works(lambda: settings.get("colour"))
     process.wait_for(f"{missing}: Connection refused")
     process.interrupt()
 
-    assert process.printed.startswith("imported")
+    before_the_import_ended, _ = process.printed.split("imported\n", 1)
+    assert "is waiting" not in before_the_import_ended
 
 
 @pytest.mark.parametrize("secret", ["", SECRET], ids=["own secrets", "the same secret"])

@@ -9,15 +9,13 @@ from gc import get_referents
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from immutables import Map  # noqa: TID251
+    from immutables import Map as Map  # noqa: PLC0414, TID251 - this exports it
 else:
     try:
         # This may be packaging/shims/immutables, which exports the stand-in.
         from immutables import Map  # noqa: TID251
     except ModuleNotFoundError:
         from multipaxos.machines.trie_map import Map
-
-__all__ = ["BRANCH_TYPE_NAMES", "Map", "root_nodes", "type_name"]
 
 BRANCH_TYPE_NAMES = frozenset(
     f"{library}_{kind}_node"
