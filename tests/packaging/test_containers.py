@@ -44,7 +44,7 @@ def test_the_image_copies_existing_files_and_exposes_the_right_ports() -> None:
     installed = re.findall(r"--requirement (\S+)", text)
 
     assert {"pyproject.toml", "src", "requirements"} <= {*copied}
-    assert all((ROOT / name).exists() for name in (*copied, *installed))
+    assert all(any(ROOT.glob(name)) for name in (*copied, *installed))
     assert {int(port) for port in re.findall(r"(\d+)/tcp", text)} == PORTS
 
 

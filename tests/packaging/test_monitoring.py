@@ -167,7 +167,7 @@ def test_the_status_command_has_the_same_alarms_and_thresholds() -> None:
     rules = {alarm["alert"]: alarm["expr"] for alarm in alarms()}
     source = "".join(
         (ROOT / f"src/multipaxos/{name}/alarms.py").read_text("utf-8")
-        for name in ("runtime/node", "cli/cluster_access")
+        for name in ("runtime/node", "health")
     )
 
     server_alarms = {
