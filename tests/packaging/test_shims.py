@@ -47,7 +47,11 @@ class Stock(StateMachine):
             return state, Failure("ERR sold out")
         return state.set(article, pieces), pieces
 """
-COMPARE_CLASSES = "print(multipaxos.Map is immutables.Map, multipaxos.Map.__module__)"
+# Pickles need the stand-in to have the name of the real class, so ask where its code is.
+COMPARE_CLASSES = (
+    "print(multipaxos.Map is immutables.Map, "
+    "getattr(multipaxos.Map.set, '__module__', multipaxos.Map.__module__))"
+)
 PRINT_OUR_MODULES = """
 import sys
 print([name for name in sys.modules if name.partition(".")[0] == "multipaxos"] != [])
@@ -86,7 +90,10 @@ def test_immutables_is_the_stand_in_if_it_is_not_installed(
 ) -> None:
     environment = Environment(tmp_path, wheels[project])
 
-    assert environment.run(f"import {imports}; {COMPARE_CLASSES}") == "True multipaxos"
+    assert (
+        environment.run(f"import {imports}; {COMPARE_CLASSES}")
+        == "True multipaxos.machines.trie_map"
+    )
 
 
 @needs_immutables
@@ -106,7 +113,7 @@ def test_the_real_package_wins_while_it_is_installed(
         file.unlink()  # The folder of its bytecode may stay behind.
 
     assert while_installed == "True immutables._map"
-    assert environment.run(program) == "True multipaxos"
+    assert environment.run(program) == "True multipaxos.machines.trie_map"
 
 
 @pytest.mark.parametrize("module", ["immutables._map", "immutables.map"])

@@ -39,7 +39,9 @@ ENVIRONMENTS = (
     {"PYTHONHASHSEED": "2", "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONINTMAXSTRDIGITS": "640"},
 )
 """The interpreters alternate between these environments."""
-DESCRIBE_MAP = "from multipaxos import Map; print(Map.__module__.partition('.')[0])"
+DESCRIBE_MAP = (
+    "from multipaxos import Map; print('multipaxos' if hasattr(Map, '_trie') else 'immutables')"
+)
 _MACHINE = PipelinedMachine(Dictionary())
 
 
