@@ -15,7 +15,7 @@ from tests.strategies.support import (
 )
 
 from multipaxos.chain.links import Code, Refused, Unknown
-from multipaxos.chain.messages import Forward
+from multipaxos.chain.messages import Forward, Sync
 from multipaxos.composition import NON_TEXTBOOK_GROUP, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
@@ -156,3 +156,21 @@ def test_a_server_without_state_gets_no_data_before_it_is_added() -> None:
     assert "waits to be added" in trace_events(cluster, "waiting", server="C")[-1].fields["text"]
     change_members(cluster, "ADD", "C", "c:1", "c:2")
     assert cluster.servers["C"].replica.snapshot.value == "after"
+
+
+def test_a_removed_server_gets_no_links_from_before_it_was_added() -> None:
+    cluster = SimulatedCluster(
+        "ABCD", founders="ABC", strategies=STRATEGIES_WITH_MASTER, founded=True, audited=True
+    )
+    cluster.start()
+    cluster.run_for(3)
+    change_members(cluster, "ADD", "D", "d.peer:1", "d.client:1")
+    report = cluster.servers["D"].replica.envelope_to("A", Sync(votes_from=0))
+    change_members(cluster, "REMOVE", "D")
+    cluster.crash("D")
+    since = cluster.time.now
+
+    cluster.network.send(replace(report, instance=1))  # An old message arrives late.
+    cluster.run_for(1)
+
+    assert message_counts(cluster, server="A", since=since)["Decided"] == 0

@@ -57,6 +57,8 @@ class Replaying(SpeedHooks):
         """The estimated size of ``recent_links``."""
         self._removal_links: dict[PeerID, int] = {}
         """The link that removed each former member, if this server has applied that link."""
+        self._admission_links: dict[PeerID, int] = {}
+        """The link that made each later member a voter, in the same way."""
 
     # -- keeping -----------------------------------------------------------------------------------
 
@@ -68,6 +70,7 @@ class Replaying(SpeedHooks):
         super().learn_link(link)
         if self.voters is not voters:
             self._removal_links |= {uid: number for uid in voters if uid not in self.voters}
+            self._admission_links |= {uid: number for uid in self.voters if uid not in voters}
 
     def keep_link(self, decided: DecidedLink) -> None:
         """Keep the newest link, and drop the oldest ones beyond the limits."""
@@ -126,7 +129,10 @@ class Replaying(SpeedHooks):
         """Send a former member the links up to its removal, so that it can answer its clients."""
         super().help_outsider(uid, instance)
         removal_link = self._removal_links.get(uid, 0)
-        if self.recent_links and max(1, self.recent_links[0].number) <= instance <= removal_link:
+        first_link = self._admission_links.get(uid, 1)  # It had no clients before that link.
+        if not self.recent_links:
+            return
+        if max(first_link, self.recent_links[0].number) <= instance <= removal_link:
             missed = self._recent_links_from(instance)
             links = takewhile(lambda decided: decided.number <= removal_link, missed)
             self.send(uid, Decided(links=tuple(links)))
