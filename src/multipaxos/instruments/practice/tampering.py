@@ -44,5 +44,6 @@ def _watched_namespaces() -> Iterator[tuple[str, object]]:
             continue
         yield name, module
         for value in list(vars(module).values()):
-            if isinstance(value, type) and value.__module__ == name:
+            # isinstance would wake a lazy object, such as Django's settings.
+            if issubclass(type(value), type) and value.__module__ == name:
                 yield f"{name}.{value.__name__}", value
