@@ -103,6 +103,7 @@ def test_the_opt_in_and_not_model_checked_strategies_are_pinned() -> None:
     assert set(OPT_IN) == {
         "fixed-order",  # The first live member proposes.
         "flexible-quorums",
+        "local-copies",  # The servers of join add it.
         "thrifty",  # Sends an Accept only to a quorum.
     }
     assert set(NOT_EXPLORED) == {
@@ -117,6 +118,7 @@ def test_the_opt_in_and_not_model_checked_strategies_are_pinned() -> None:
         "courtesy",
         "heartbeats",
         "pipelining",
+        "local-copies",
     }
 
 

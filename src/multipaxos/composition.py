@@ -33,6 +33,7 @@ from multipaxos.speed.courtesy import PlainFallback
 from multipaxos.speed.express import Express
 from multipaxos.speed.group_commit import GroupCommit
 from multipaxos.speed.heartbeats import Heartbeats
+from multipaxos.speed.local_copies import LocalCopies
 from multipaxos.speed.parts import ChunkedSnapshots
 from multipaxos.speed.pipelining import Pipelining
 from multipaxos.speed.replay import Replaying
@@ -57,6 +58,7 @@ from multipaxos.strategies.upgrade import Upgrading
 ORDER: tuple[type[BaseReplicatedValue], ...] = (
     FixedOrder,  # Picks the leader without elections.
     FlexibleQuorums,
+    LocalCopies,  # Lets processes answer reads from their own memory.
     Pipelining,
     Heartbeats,
     Express,  # The fast path.

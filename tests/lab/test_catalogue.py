@@ -20,7 +20,7 @@ def test_the_catalogue_is_json_and_lists_all_strategies_and_bugs() -> None:
         "users-left-behind",
     )
     slow_command_bugs = ("patient-by-the-clock", "held-keeps-its-place", "forgotten-in-queue")
-    hidden = (*operations_bugs, *slow_command_bugs)
+    hidden = (*operations_bugs, *slow_command_bugs, "copies-not-awaited")
     # Bugs that are injected by patching a server or proxy (`plant`) are not listed either.
     listed = [name for name in BUGS if not (BUGS[name].plant or name in hidden)]
     assert [bug["name"] for bug in catalogue["bugs"]] == listed

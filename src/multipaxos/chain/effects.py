@@ -5,6 +5,7 @@ The replica does no I/O. Its driver performs the effects, beginning with the sav
 code therefore runs on sockets, in the simulator, in scripted scenarios and in the model checker.
 """
 
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cache
@@ -157,6 +158,16 @@ class AppliedCommands(NamedTuple):
     """The numbers of the databases that the commands have flushed."""
 
 
+class CopyReport(NamedTuple):
+    """What a server tells the processes beside it about their copies of values in *databases*."""
+
+    databases: frozenset[int]
+    changed_keys: Collection[str] | None
+    """The keys whose copies are now outdated, with their databases' prefixes; None for all."""
+    usable_until: float
+    """The time on the server's clock until which the other copies may be used."""
+
+
 @dataclass(init=False)
 class Outbox:
     """
@@ -166,6 +177,7 @@ class Outbox:
     - *is_save_large*: true if the save has a large snapshot that another server has sent.
     - *timers*: each timer's duration in seconds, from the start of the event; None cancels it.
     - *learned*: the links that were applied, even if they changed nothing.
+    - *delayed_answers*: the requests that are decided, but whose answers come in a later event.
     - *charter*: the new charter, if it has changed.
     - *warning*: a message for the operator. *halt*: the reason why the server must stop.
     """
@@ -174,10 +186,12 @@ class Outbox:
     save: Save | None = None
     is_save_large: bool = False
     events: tuple[Event, ...] = ()
+    copy_report: CopyReport | None = None
     send: tuple[Envelope, ...] = ()
     timers: dict[Timer, float | None] = field(default_factory=dict)
     learned: tuple[Link, ...] = ()
     answers: tuple[Answer, ...] = ()
+    delayed_answers: tuple[RequestID, ...] = ()
     reads: tuple[LocalRead, ...] = ()
     changes: tuple[Changes | AppliedCommands, ...] = ()
     charter: Charter | None = None

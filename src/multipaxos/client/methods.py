@@ -45,6 +45,7 @@ from multipaxos.client.calls import (
 from multipaxos.client.member_list import Member, MemberList, require_members
 from multipaxos.client.sessions.reconfiguration import Reconfiguration
 from multipaxos.client.transport.backend import blocking, run_blocking
+from multipaxos.machines.keyspace.copy_rule import RULE_KEYS
 from multipaxos.machines.keyspace.entries import TTL_NO_EXPIRY, TTL_NO_KEY
 from multipaxos.machines.pipelines import pack_conditional_transaction
 from multipaxos.machines.texts.patterns import escape_pattern
@@ -349,8 +350,8 @@ class AsyncMethods(BaseStore):
         time_left = countdown(timeout_seconds)
         pattern = escape_pattern(*to_strings([prefix])) + "*"
         listed = await self._execute_typed(("KEYS", pattern), time_left(), tuple)
-        # Clearing a dict must not remove a database's protection from eviction.
-        keys = [key for key in listed if key not in DATABASE_CLAIM_KEYS]
+        # Clearing a dict must not remove a database's protection from eviction, or its copies.
+        keys = [key for key in listed if key not in DATABASE_CLAIM_KEYS and key not in RULE_KEYS]
         deleted = 0
         for start in range(0, len(keys), KEYS_PER_DELETE):
             batch = keys[start : start + KEYS_PER_DELETE]

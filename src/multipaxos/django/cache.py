@@ -27,6 +27,7 @@ from multipaxos.django.cache_requests import (
     call_if_exists,
     log_rarely,
     read,
+    read_values,
     sometimes_evict,
     try_to_write,
 )
@@ -68,7 +69,7 @@ class Cache(BaseCache):
     # -- calls that give up quickly ----------------------------------------------------------------
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        stored = read("GET", self._name(key, version))
+        (stored,) = read_values([self._name(key, version)])
         return default if stored is None else _decode(stored)
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
@@ -76,8 +77,8 @@ class Cache(BaseCache):
         found = {}
         for start in range(0, len(keys), KEYS_PER_REQUEST):
             batch = keys[start : start + KEYS_PER_REQUEST]
-            values = read("MGET", *(self._name(key, version) for key in batch))
-            found.update(dict(zip(batch, values or (), strict=False)))
+            values = read_values([self._name(key, version) for key in batch])
+            found.update(dict(zip(batch, values, strict=True)))
         return {key: _decode(stored) for key, stored in found.items() if stored is not None}
 
     def has_key(self, key: str, version: int | None = None) -> bool:

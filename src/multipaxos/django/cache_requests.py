@@ -7,6 +7,7 @@ from typing import Any, TypeAlias
 
 from multipaxos import Failure
 from multipaxos.client import ClientError, CommandError, RefusedError
+from multipaxos.django.cache_copies import cache_copies
 from multipaxos.django.cache_eviction import PREFIX, evict, is_check_due
 from multipaxos.django.circuit_breaker import breaker
 from multipaxos.django.stores import TIMEOUT_SECONDS
@@ -36,6 +37,22 @@ def read(*command: str | bytes) -> Any:
     except ClientError as error:
         breaker.open(error)
         return None
+
+
+def read_values(names: list[bytes]) -> list[bytes | None]:
+    """Return the stored value of each of *names*. It is None for a miss, as during an outage."""
+    if not breaker.is_open:
+        try:
+            return cache_copies.get_many(names) or _fetch_values(names)
+        except ClientError as error:
+            breaker.open(error)
+    return [None] * len(names)
+
+
+def _fetch_values(names: list[bytes]) -> list[bytes | None]:
+    if len(names) == 1:
+        return [breaker.store.call("GET", *names)]
+    return [*breaker.store.call("MGET", *names)]
 
 
 def try_to_write(writes: list[Write]) -> bool:

@@ -14,7 +14,12 @@ from multipaxos.django import isolation, jobs, options
 from multipaxos.joining.api import supervisors
 from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, is_isolated, peer_list_warning
 
-SETTINGS = ("MULTIPAXOS_CACHE_MIB", "MULTIPAXOS_DATABASES", "MULTIPAXOS_WEB_SCHEDULES")
+SETTINGS = (
+    "MULTIPAXOS_CACHE_MIB",
+    "MULTIPAXOS_DATABASES",
+    "MULTIPAXOS_LOCAL_CACHE_MIB",
+    "MULTIPAXOS_WEB_SCHEDULES",
+)
 
 
 def check_settings(**_: object) -> list[checks.CheckMessage]:
@@ -34,6 +39,7 @@ def _errors() -> Iterator[tuple[str, str]]:
         "E005": jobs.declared_keys,
         "E006": options.check_no_broker_url,
         "E008": _check_channel_layers,
+        "E009": options.local_cache_bytes_max,
     }
     for code, validate in validators.items():
         try:

@@ -44,6 +44,17 @@ def cache_bytes_max() -> float:
     return float(mib * 2**20)
 
 
+def local_cache_bytes_max() -> float:
+    """Return the memory that each process has for local copies of the cache's entries."""
+    mib = getattr(settings, "MULTIPAXOS_LOCAL_CACHE_MIB", 0)
+    if type(mib) not in (int, float) or not 0 <= mib < inf:
+        raise ImproperlyConfigured(
+            f"MULTIPAXOS_LOCAL_CACHE_MIB must be a number, such as 8, or 0 for no copies, and not "
+            f"{mib!r}"
+        )
+    return float(mib * 2**20)
+
+
 def databases() -> dict[str, int]:
     """Return the number of each part's database."""
     chosen = getattr(settings, "MULTIPAXOS_DATABASES", {})

@@ -18,6 +18,7 @@ from multipaxos.health.statuses import (
 )
 from multipaxos.joining.clients import open_database
 from multipaxos.joining.cluster_status import fetch_statuses
+from multipaxos.joining.copy_conditions import why_no_copies
 from multipaxos.recipes.scheduling.status import ScheduleStatus, read_schedules
 from multipaxos.system.clock import wall_milliseconds
 
@@ -31,6 +32,8 @@ def read_overview() -> dict[str, Any]:
     alarms = [*alarm_sentences(responses), *warning_sentences(responses)]
     if not successful_statuses(responses):
         alarms.append("No server answers.")
+    if options.local_cache_bytes_max() and (reason := why_no_copies(join_now(), responses)):
+        alarms.append(f"The cache uses no local copies, because {reason}.")
     schedules = _schedule_rows()
     alarms += [row["alarm"] for row in schedules if row.get("alarm")]
     return {

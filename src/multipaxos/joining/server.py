@@ -32,14 +32,16 @@ def serve(
     check_directory_owner(directory, local_entry)
     write_files(settings, local_entry)
     peers = [entry for entry in entries if entry != local_entry]
-    # The feature "reads" lets a master answer reads locally while it holds its lease.
-    disabled_features = () if settings.tuning.get(LEASE_READS, True) else ("reads",)
+    # The strategy "reads" lets a master answer reads locally while it holds its lease. Local copies
+    # rely on the clocks in the same way.
+    trusts_clocks = settings.tuning.get(LEASE_READS, True)
     options = ServerOptions(
         config=load_config(directory / CONFIG_FILE),
         uid=local_entry.uid,
         directory=directory,
         is_master=True,  # Take part in master elections.
-        without=disabled_features,
+        without=() if trusts_clocks else ("reads",),
+        extra=("local-copies",) if trusts_clocks else (),
         transport=str(settings.tuning.get(TRANSPORT, "auto")),
         metrics=settings.metrics,
         listen=_listen_address(local_entry, peers),

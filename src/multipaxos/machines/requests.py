@@ -7,9 +7,10 @@ beyond the interface of a state machine is a function here.
 
 from collections.abc import Sequence
 
-from multipaxos.machines.charter import Charter
+from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.commands.stream_info import reports_stream_idle_times
 from multipaxos.machines.keyed_machine import INDIRECT_READ_COMMANDS, POP_LIKE_COMMANDS
+from multipaxos.machines.keyspace.copy_rule import databases_of
 from multipaxos.machines.keyspace.cost import READ_TOO_SLOW
 from multipaxos.machines.pipelines import (
     ABORTED_TRANSACTION,
@@ -124,6 +125,13 @@ def keys_read_by(machine: StateMachine, read: Command) -> list[str] | None:
             return None
         read_keys += keys
     return read_keys or None
+
+
+def databases_written_by(machine: StateMachine, request: Command) -> frozenset[int]:
+    """Return the databases that *request* may write to. A script may write to any."""
+    if request[0] == MULTIPAXOS or machine.is_read(request):
+        return frozenset()
+    return databases_of(None if is_script(request) else machine.keys_of_all([request]))
 
 
 # ------------------------------------------------------------------------------------- for sessions

@@ -429,16 +429,14 @@ class Driver:
         """Perform the effects that had to wait for the save."""
         if self.observer is not None:
             _notify_observer(outbox, self.observer)
+        if outbox.copy_report is not None:
+            self.host.on_copy_report(outbox.copy_report)
         if outbox.send:
             self._send(outbox.send)
         if outbox.timers:
             self._change_timers(outbox.timers, started_at)
-        # Notify the clients that watch keys before answering the clients that wrote them. A change
-        # may grant a lock to a watching client, and any delay holds up all who queue for that lock.
-        for changes in outbox.changes:
-            self.host.on_changes(changes)
-        for answer in outbox.answers:
-            self._answer(answer)
+        if outbox.changes or outbox.answers or outbox.delayed_answers:
+            self._notify_clients(outbox)
         if outbox.reads:
             self._finish_lease_reads(outbox.reads)
         if outbox.warning is not None:
@@ -448,6 +446,16 @@ class Driver:
             self.halt(outbox.halt)
         if outbox.save and not (self.halted or self.is_saving):
             self.replica.work_ahead()  # Let the protocol use the idle time to precompute.
+
+    def _notify_clients(self, outbox: Outbox) -> None:
+        # Notify the clients that watch keys before answering the clients that wrote them. A change
+        # may grant a lock to a watching client, and any delay holds up all who queue for that lock.
+        for changes in outbox.changes:
+            self.host.on_changes(changes)
+        for answer in outbox.answers:
+            self._answer(answer)
+        for request_id in outbox.delayed_answers:
+            self.host.on_answer_delayed(request_id)
 
     def _send(self, envelopes: Iterable[Envelope]) -> None:
         if self.rollback_detector is not None:

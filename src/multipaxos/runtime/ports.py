@@ -8,8 +8,8 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
-from multipaxos.chain.effects import Answer, AppliedCommands, Changes, Save
-from multipaxos.chain.links import DecidedLink, DurableState, Link
+from multipaxos.chain.effects import Answer, AppliedCommands, Changes, CopyReport, Save
+from multipaxos.chain.links import DecidedLink, DurableState, Link, RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.charter import Charter
@@ -123,6 +123,10 @@ class DriverHost:
     """Receives the reason if the driver stops by itself."""
     on_changes: Callable[[Changes | AppliedCommands], None] = lambda _: None
     """Receives the changes that each link makes, so that watching clients can be notified."""
+    on_copy_report: Callable[[CopyReport], None] = lambda _: None
+    """Receives what the processes with local copies must know, before any message or answer."""
+    on_answer_delayed: Callable[[RequestID], None] = lambda _: None
+    """Receives each request that is decided, but whose answer has to wait for local copies."""
     on_warning: Callable[[str], None] = lambda _: None
     """Receives a warning for the operator."""
     on_learned: Callable[[Link], None] = lambda _: None

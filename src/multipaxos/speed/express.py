@@ -42,6 +42,7 @@ from multipaxos.speed.courtesy import PlainFallback
 from multipaxos.speed.group_commit import GroupCommit
 from multipaxos.speed.heartbeats import Heartbeats
 from multipaxos.speed.hooks import ChangedKeys
+from multipaxos.speed.local_copies import LocalCopies
 from multipaxos.speed.parts import ChunkedSnapshots
 from multipaxos.speed.pipelining import Pipelining
 from multipaxos.speed.replay import Replaying
@@ -93,8 +94,9 @@ class Express(
     Handles the common case under a stable master on a fast path.
 
     It replaces exactly its base classes. If one is left out or another is added, it is not used.
-    The exceptions are heartbeats, which have no part in an ordinary write, and pipelining, for
-    which the fast path closes only while a link is proposed early (before its turn).
+    There are three exceptions. Heartbeats have no part in an ordinary write, and local copies need
+    only each event's effects. For pipelining, the fast path closes only while a link is proposed
+    early (before its turn).
     """
 
     # Not part of textbook ("plain") Paxos, and model-checked ("explored") only on request.
@@ -567,6 +569,6 @@ def _has_only_known_strategies(server: type) -> bool:
     return all(
         name in allowed or not isinstance(method, FunctionType)
         for layer in server.__mro__
-        if layer not in (*Express.__mro__, Pipelining, Heartbeats)
+        if layer not in (*Express.__mro__, Pipelining, Heartbeats, LocalCopies)
         for name, method in vars(layer).items()
     )

@@ -14,7 +14,7 @@ TOPICS = {
     "Choosing one value": ("proposers", "acceptors", "quorums", "learners"),
     "Members and disks": ("restarts", "members", "saving", "group_commit"),
     "Masters and leases": ("mastership", "leases"),
-    "Reads, retries and catching up": ("reads", "requests", "catching_up"),
+    "Reads, retries and catching up": ("reads", "copies", "requests", "catching_up"),
     "Pipelining and heartbeats": ("early_votes", "renewals"),
     "Progress": ("progress",),
     "Serving Redis clients": (

@@ -3,7 +3,7 @@ The names of all invariants, each with a one-line statement of its rule.
 
 Violation messages begin with these names, and each injectable bug lists the names that it breaks.
 I15 to I18 and I22 are checked only in simulations with Redis clients. I19, I21 and I23 are checked
-only in simulations with an operator.
+only in simulations with an operator, and I24 only in those with the strategy ``local-copies``.
 
 Assertions and docstrings cite five more names:
 
@@ -40,6 +40,7 @@ NOTHING_AFTER_REMOVAL = "I20 NothingAfterRemoval"
 HARMLESS_COPY = "I21 HarmlessCopy"  # A copy is an independent cluster, made from a backup.
 NO_NEEDLESS_WAIT = "I22 NoNeedlessWait"
 NEWEST_USERS = "I23 NewestUsers"  # The users' file holds the logins and their access rights.
+FRESH_COPIES = "I24 FreshCopies"  # About the values that processes keep in their own memory.
 
 RULES: Mapping[str, str] = MappingProxyType(
     {
@@ -109,6 +110,7 @@ ALL_RULES: Mapping[str, str] = MappingProxyType(
         HARMLESS_COPY: "a copy stops no server of the original",
         NO_NEEDLESS_WAIT: "a request waits only for what the manual says, and no longer",
         NEWEST_USERS: "all members end up with the newest users' file, and keep it",
+        FRESH_COPIES: "once a write is answered, no process may use a copy from before it",
     }
 )
-"""RULES, plus the rules for waiting Redis clients and operators, which the browser UI omits."""
+"""RULES, plus the rules for Redis clients, operators and copies, which the browser UI omits."""

@@ -277,6 +277,14 @@ class RunPlan:
         )
 
     @property
+    def has_copies(self) -> bool:
+        """Whether processes beside the servers keep local copies of a cache."""
+        is_possible = self.state == Dictionary.kind and not (
+            self.inherited or self.has_redis_clients
+        )
+        return is_possible and "local-copies" in self.strategies
+
+    @property
     def first_version(self) -> int | None:
         """
         The version of the state machine at the start of a run that tests an upgrade.
@@ -380,6 +388,8 @@ class RunPlan:
             # members that its configuration file does not name. Otherwise it would ignore the
             # members that are added during the run.
             swarm = swarm.with_strategy_everywhere("strangers")
+            # A server that cannot wait for local copies must not be added while they are in use.
+            swarm = swarm.with_strategy_everywhere("local-copies")
         if self.faults == "none":
             swarm = replace(swarm, latency_seconds=0.0)
         if self.faults not in LEVELS_WITH_FAULTS:

@@ -46,6 +46,7 @@ from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient, client_history
 from multipaxos.instruments.simulation.workloads.commands import CommandGenerator
+from multipaxos.instruments.simulation.workloads.copies import CopyWorkload
 from multipaxos.instruments.simulation.workloads.schedule import Request, split_by_client
 from multipaxos.machines import find_machine
 from multipaxos.machines.guard import READ_CHANGES_STATE
@@ -234,6 +235,7 @@ class RandomRun:
             SimulatedClient(self.cluster, f"listener-{uid}", ()) for uid in self.cluster.uids
         ]
         """Extra clients, one per server, that can read right after each write."""
+        self.copies = CopyWorkload(self.cluster) if plan.has_copies else None
         self.operator = self.runbook = None
         if plan.operations:
             self.runbook = Runbook(
@@ -370,6 +372,8 @@ class RandomRun:
             client.start()
         if self.redis is not None:
             self.redis.start(self.requests)
+        if self.copies is not None:
+            self.copies.start(self.plan.seconds)
         self.nemesis.start()
         if self.operator is not None:
             self.operator.start()

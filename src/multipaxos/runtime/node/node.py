@@ -40,6 +40,7 @@ from multipaxos.runtime.node.alarms import UNDECIDED_SECONDS, active_alarms
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.cluster_key_reloader import ClusterKeyReloader
 from multipaxos.runtime.node.connectivity import ConnectivityMonitor
+from multipaxos.runtime.node.copy_reporter import CopyReporter
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
 from multipaxos.runtime.node.internal_errors import InternalErrors
 from multipaxos.runtime.node.logins import Logins
@@ -67,6 +68,7 @@ from multipaxos.runtime.rollback_detection import RollbackDetector
 from multipaxos.runtime.storage import LogStorage
 from multipaxos.runtime.storage.base import FileStorage
 from multipaxos.speed.express import Express
+from multipaxos.speed.local_copies import LocalCopies
 from multipaxos.strategies.hand_over import HandingOver
 from multipaxos.system.clock import clock_name, wall_milliseconds
 from multipaxos.system.memory import OUT_OF_MEMORY, is_out_of_memory
@@ -216,6 +218,14 @@ class Node:
                 self.replica, self._send_notice, self.connectivity.unresponsive_peers
             )
             self.requests.admission.peer_commands = commands
+        self._copy_reporter = None
+        if isinstance(self.replica, LocalCopies):
+            self._copy_reporter = CopyReporter(
+                self.replica,
+                self.options.directory,
+                self.reactor,
+                lambda event: self.driver.run(event),  # noqa: PLW0108 - there is no driver yet
+            )
 
     def _build_credentials(self) -> None:
         """Make what checks logins, and rereads the cluster's key and users."""
@@ -251,6 +261,8 @@ class Node:
                 on_saved=self.record_save,
                 on_halt=partial(self._on_halted, on_halt),
                 on_changes=self.change_log.record,
+                on_copy_report=self._copy_reporter.write if self._copy_reporter else lambda _: None,
+                on_answer_delayed=self.requests.answer_delayed,
                 on_learned=self.link_learned,
                 on_exception=lambda: self.halt_after_error(sys.exception()),
                 on_cluster_config=self._membership_changed,
@@ -349,6 +361,8 @@ class Node:
         self.users_reloader.stop()
         self.logins.close()
         self._poll_timer.cancel()
+        if self._copy_reporter is not None:
+            self._copy_reporter.stop()
         if self.certificate is not None:
             self.certificate.stop()
         self.close_ports()
@@ -470,6 +484,7 @@ class Node:
                 "users_file": self.users_reloader.local_digest,
                 **status.membership_status(charter, self.addresses()),
                 **status.size_status(self.replica, headroom.state_bytes_max),
+                **({"local_copies": self._copy_reporter.status()} if self._copy_reporter else {}),
                 "fault_layer": faults,
                 "alarms": self.alarms(),
             }
@@ -667,6 +682,8 @@ class Node:
         reaches_majority = self.replica.quorums.can_decide(self.connectivity.responsive_voters())
         self.health.check_progress(reaches_majority=reaches_majority)
         self._removal_notifier.poll()
+        if self._copy_reporter is not None:
+            self._copy_reporter.poll()
         if self.connectivity.why_cut_off:
             self.on_cut_off(self.connectivity.why_cut_off)
         self._log_changes()

@@ -10,7 +10,7 @@ from typing import Any
 from typing_extensions import override
 
 from composable_paxos import PeerID
-from multipaxos.chain.effects import Answer, Outbox
+from multipaxos.chain.effects import Answer, CopyReport, Outbox
 from multipaxos.chain.links import Outcome, RequestID
 from multipaxos.chain.messages import CORE_MESSAGES, Envelope, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -77,6 +77,8 @@ class Processes(ClusterAssembly):
 
         It returns another function, which starts what was built.
         """
+        self.on_copy_report: Callable[[SimulatedServer, CopyReport], None] = lambda *_: None
+        """Receives what each server tells its processes about their local copies."""
         rate_error = self.settings.clock_rate_error
         audit = StateAudit(self.chains, self.servers, lambda: self.time.now, rate_error)
         self.audit = audit if audited else None
@@ -279,6 +281,7 @@ class Processes(ClusterAssembly):
             replace(
                 host,
                 on_answer=requests.answer,
+                on_answer_delayed=requests.answer_delayed,
                 on_idle=requests.resume,
                 on_changes=requests.change_log.record,
             )
@@ -299,6 +302,7 @@ class Processes(ClusterAssembly):
             host=replace(
                 host,
                 on_halt=partial(self._on_halted, server),
+                on_copy_report=lambda report: self.on_copy_report(server, report),
                 on_cluster_config=fan_out([update_addresses, host.on_cluster_config]),
                 stopwatch=lambda: server.disk.busy_seconds,
             ),

@@ -1,0 +1,92 @@
+"""Answers the cache's reads from local copies, if MULTIPAXOS_LOCAL_CACHE_MIB allows any."""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from math import inf
+
+from multipaxos import ConfigError
+from multipaxos.client import ClientError
+from multipaxos.django import options
+from multipaxos.django.circuit_breaker import breaker
+from multipaxos.django.stores import join_now, store
+from multipaxos.joining.local_copies import Copies
+from multipaxos.joining.settings import JoinSettings, is_isolated
+from multipaxos.system.change_table import ChangeTable, why_unsupported
+from multipaxos.system.clock import boot_seconds
+from multipaxos.system.fork_safe_log import log
+from multipaxos.system.threads import start_daemon
+
+LOOK_SECONDS = 1.0
+"""How often a process that reads tells its server so, and looks for the table if it has none."""
+UNUSABLE_SECONDS_MAX = 5.0
+"""A process that could use no copy for this long asks the servers why."""
+INQUIRY_SECONDS = 30.0
+"""The least time between two such inquiries."""
+
+
+class CacheCopies:
+    """One for each process, like the circuit breaker."""
+
+    def __init__(self) -> None:
+        self._copies: Copies | None = None
+        self._database = 0
+        self._table: ChangeTable | None = None
+        self._next_look_at = self._next_inquiry_at = self._usable_at = -inf
+        self._logged_reason: str | None = None
+
+    def get_many(self, names: Sequence[bytes]) -> list[bytes | None] | None:
+        """Return the values of *names*; None if no copies may be used. Raises ClientError."""
+        now = boot_seconds()
+        if now >= self._next_look_at:
+            self._look(now)
+        table = self._table
+        stamps = None if table is None else table.stamps(self._database, names)
+        if stamps is None or self._copies is None:
+            return None
+        self._usable_at = now
+        return self._copies.get_many(names, stamps)
+
+    def _look(self, now: float) -> None:
+        self._next_look_at = now + LOOK_SECONDS
+        bytes_max = options.local_cache_bytes_max()
+        # A test's cluster is emptied too often for copies to begin.
+        if not bytes_max or is_isolated():
+            self._copies = self._table = None
+            return
+        settings = join_now()
+        if self._copies is None:
+            self._database = options.databases()["cache"]
+            self._copies = Copies(breaker.store, bytes_max)
+        table = self._table
+        if table is None or table.stamps(self._database, ()) is None:
+            # A new server may have made a new file.
+            table = None if why_unsupported() else ChangeTable.open(settings.directory)
+            self._table = table
+            self._inquire_if_due(settings, now)
+        if table is not None:
+            table.want()
+
+    def _inquire_if_due(self, settings: JoinSettings, now: float) -> None:
+        if now < max(self._next_inquiry_at, self._usable_at + UNUSABLE_SECONDS_MAX):
+            return
+        self._next_inquiry_at = now + INQUIRY_SECONDS
+        # This import is slow, and most projects use no copies.
+        from multipaxos.joining.copy_conditions import allow_copies  # noqa: PLC0415
+
+        allow = partial(allow_copies, store, settings, self._database)
+        with suppress(RuntimeError):  # Python is exiting.
+            start_daemon(partial(self._inquire, allow))
+
+    def _inquire(self, allow_copies: Callable[[], str | None]) -> None:
+        """Allow copies in the cluster, or log why they cannot be used."""
+        try:
+            reason = allow_copies()
+        except (ClientError, ConfigError, OSError) as error:
+            reason = str(error)
+        if reason and reason != self._logged_reason:
+            log.warning("the cache uses no local copies, because %s", reason)
+        self._logged_reason = reason
+
+
+cache_copies = CacheCopies()

@@ -1,0 +1,83 @@
+"""A process's copies of the values that it has read. See :mod:`multipaxos.speed.local_copies`."""
+
+import os
+import threading
+from collections import OrderedDict
+from collections.abc import Sequence
+from math import inf
+from typing import NamedTuple
+
+from multipaxos.client.value import Value
+from multipaxos.system.change_table import Stamp
+from multipaxos.system.clock import boot_seconds
+
+ENTRY_BYTES = 450
+"""The memory that a copy takes apart from its key and value."""
+
+
+class Copy(NamedTuple):
+    """A key's *value*, or None if it was missing, from a read that began at that *stamp*."""
+
+    stamp: Stamp
+    expires_at: float
+    value: bytes | None
+
+
+class Copies:
+    """Keeps values of *store*. Once they take *bytes_max*, the oldest copies are dropped."""
+
+    def __init__(self, store: Value, bytes_max: float) -> None:
+        self._store = store
+        self._bytes_max = bytes_max
+        self._forget_all()
+
+    def get_many(self, keys: Sequence[bytes], stamps: Sequence[Stamp]) -> list[bytes | None]:
+        """Return the values of *keys*, which have these *stamps* now. Raises ClientError."""
+        now = boot_seconds()
+        values: dict[bytes, bytes | None] = {}
+        outdated: dict[bytes, Stamp] = {}
+        for key, stamp in zip(keys, stamps, strict=True):
+            copy = self._copies.get(key)
+            if copy is not None and copy.stamp == stamp and now < copy.expires_at:
+                values[key] = copy.value
+            else:
+                outdated[key] = stamp
+        if outdated:
+            values |= self._read(outdated, now)
+        return [values[key] for key in keys]
+
+    def _read(self, stamps: dict[bytes, Stamp], now: float) -> dict[bytes, bytes | None]:
+        # A link removes each expired key, but it may be late if many keys expire at once.
+        results = self._store.transaction({}, ("MGET", *stamps), *(("PTTL", key) for key in stamps))
+        assert results is not None, "nothing is watched"
+        values = dict(zip(stamps, results[0], strict=True))
+        for key, milliseconds_left in zip(stamps, results[1:], strict=True):
+            expires_at = inf if milliseconds_left < 0 else now + milliseconds_left / 1000
+            self._keep(key, Copy(stamps[key], expires_at, values[key]))
+        return values
+
+    def _keep(self, key: bytes, copy: Copy) -> None:
+        if self._pid != os.getpid():
+            self._forget_all()  # Another thread may have been in this method at the fork.
+        # Waiting for the lock could deadlock a signal handler, and a copy is not needed.
+        if _size(key, copy) > self._bytes_max or not self._lock.acquire(blocking=False):
+            return
+        try:
+            if replaced := self._copies.pop(key, None):
+                self._bytes -= _size(key, replaced)
+            while self._copies and self._bytes + _size(key, copy) > self._bytes_max:
+                self._bytes -= _size(*self._copies.popitem(last=False))
+            self._copies[key] = copy
+            self._bytes += _size(key, copy)
+        finally:
+            self._lock.release()
+
+    def _forget_all(self) -> None:
+        self._copies: OrderedDict[bytes, Copy] = OrderedDict()
+        self._bytes = 0
+        self._lock = threading.Lock()
+        self._pid = os.getpid()
+
+
+def _size(key: bytes, copy: Copy) -> int:
+    return ENTRY_BYTES + len(key) + len(copy.value or b"")

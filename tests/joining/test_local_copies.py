@@ -1,0 +1,147 @@
+"""A process's copies, and the table that tells it which of them are outdated."""
+
+import os
+import tracemalloc
+
+import pytest
+
+from multipaxos.joining import local_copies
+from multipaxos.joining.local_copies import Copies
+from multipaxos.system import change_table
+from multipaxos.system.change_table import FILE_NAME, ChangeTable, why_unsupported
+
+pytestmark = pytest.mark.skipif(why_unsupported() is not None, reason="no table on this computer")
+
+
+class Replica:
+    """A server's table, a process's copies, and the cluster's values, on a clock of their own."""
+
+    def __init__(self, directory, bytes_max=2**20):
+        self.now = 100.0
+        self.values = {}
+        self.milliseconds_left = -1
+        self.read_keys = []
+        self.during_read = lambda: None
+        self.server = ChangeTable.create(directory)
+        self.server.outdate_all([15])
+        self.server.set_usable_until(1000)
+        self.table = ChangeTable.open(directory)
+        self.copies = Copies(self, bytes_max)
+
+    def transaction(self, _watched, mget, *pttls):
+        self.read_keys += mget[1:]
+        values = tuple(map(self.values.get, mget[1:]))
+        self.during_read()
+        return [values, *(self.milliseconds_left for _ in pttls)]
+
+    def write(self, key, value):
+        self.values[key] = value
+        self.server.outdate([key])
+
+    def get(self, *keys):
+        return self.copies.get_many(keys, self.table.stamps(15, keys))
+
+
+@pytest.fixture
+def replica(tmp_path, monkeypatch):
+    replica = Replica(tmp_path)
+    for module in (change_table, local_copies):
+        monkeypatch.setattr(module, "boot_seconds", lambda: replica.now)
+    return replica
+
+
+def test_only_changed_keys_are_read_again(replica):
+    replica.write(b"a", b"1")
+    replica.get(b"a", b"b", b"missing")
+
+    replica.write(b"b", b"2")
+
+    assert replica.get(b"a", b"b", b"missing", b"a") == [b"1", b"2", None, b"1"]
+    assert replica.read_keys == [b"a", b"b", b"missing", b"b"]
+
+
+def test_a_write_that_follows_a_read_in_its_link_outdates_the_copy(replica):
+    replica.during_read = lambda: replica.write(b"a", b"new")
+
+    assert (replica.get(b"a"), replica.get(b"a")) == ([None], [b"new"])
+
+
+def test_a_copy_ends_with_its_key_even_if_no_link_has_removed_the_key(replica):
+    replica.milliseconds_left = 2000
+    replica.get(b"a")
+
+    for replica.now in (101.9, 102.0):
+        replica.get(b"a")
+
+    assert replica.read_keys == [b"a", b"a"]
+
+
+def test_the_table_gives_no_stamp_after_its_lease_or_for_another_database(replica):
+    assert replica.table.stamps(14, [b"a"]) is None
+    replica.now = 1000
+    assert replica.table.stamps(15, [b"a"]) is None
+
+
+def test_a_new_server_outdates_all_copies(replica, tmp_path):
+    replica.get(b"a")
+
+    server = ChangeTable.create(tmp_path)
+    assert replica.table.stamps(15, [b"a"]) is None
+    server.outdate_all([15])
+    server.set_usable_until(1000)
+
+    replica.get(b"a")
+    assert replica.read_keys == [b"a", b"a"]
+
+
+def test_a_table_from_before_a_reboot_is_not_opened(tmp_path, monkeypatch):
+    ChangeTable.create(tmp_path)
+    monkeypatch.setattr(change_table, "clock_name", lambda: "another boot")
+
+    assert ChangeTable.open(tmp_path) is None
+
+
+@pytest.mark.parametrize("size", [None, 0, 100])
+def test_a_missing_or_short_file_is_not_opened(tmp_path, size):
+    if size is not None:
+        (tmp_path / FILE_NAME).write_bytes(bytes(size))
+
+    assert ChangeTable.open(tmp_path) is None
+
+
+def test_the_server_renews_its_leases_only_for_a_while_after_a_read(replica):
+    assert not replica.server.is_wanted
+    replica.table.want()
+    assert replica.server.is_wanted
+    replica.now += 10
+    assert not replica.server.is_wanted
+
+
+@pytest.mark.parametrize("value_bytes", [1, 1000, 300_000, 2**21])
+def test_the_copies_stay_within_their_memory(replica, value_bytes):
+    replica.transaction = lambda *_: [(os.urandom(value_bytes),), 60_000]
+    tracemalloc.start()
+
+    for number in range(min(6000, 2**23 // value_bytes)):
+        replica.get(b"django-cache///:1:%d" % number)
+    used_bytes, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+
+    assert used_bytes <= 2**20
+    assert used_bytes > 2**19 or value_bytes > 2**20
+
+
+def test_a_child_keeps_copies_although_a_thread_of_its_parent_held_the_lock(replica, monkeypatch):
+    replica.copies._lock.acquire()  # noqa: SLF001
+    monkeypatch.setattr(os, "getpid", lambda: -1)
+
+    replica.get(b"a")
+    replica.get(b"a")
+
+    assert replica.read_keys == [b"a"]
+
+
+def test_a_processor_with_a_weak_memory_order_is_refused(monkeypatch):
+    monkeypatch.setattr(change_table.platform, "machine", lambda: "aarch64")
+
+    assert "this is aarch64" in why_unsupported()
