@@ -20,6 +20,13 @@ SAVE_VOTE = '        self.save("accepted", self.accepted)\n'
 SAVE_RAISED_PROMISE = 'self.save("promised", body["ballot"])'
 SET_TIMER = 'self.set_timer("retry", random.uniform(0.1, 0.3))'
 BROADCAST_VOTE = '        self.broadcast({**body, "type": "accepted"})\n'
+SAVE_BALLOT = '        self.save("ballot", self.accepted[0])\n'
+SAVE_VALUE = '        self.save("value", self.accepted[1])\n'
+LOAD_VOTE = 'disk.get("accepted")'
+LOAD_BOTH = '[disk["ballot"], disk["value"]] if {"ballot", "value"} <= {*disk} else None'
+REPORT = '            self.decided(1, body["value"])\n'
+SAVE_DECIDED = '            self.save("decided", True)\n'
+LOAD_DECIDED = {"self.is_decided = False": 'self.is_decided = "decided" in disk'}
 
 MISTAKES = {
     "own value although one was reported": Mistake(
@@ -73,7 +80,7 @@ MISTAKES = {
     "one ballot for all servers": Mistake(1, 4, {"[self.round, self.name]": '[self.round, ""]'}),
     "late promise changes the value": Mistake(
         2,
-        60,
+        124,
         {" or len(self.promises) >= self.majority": "", "== self.majority": ">= self.majority"},
     ),
     "read answered from the local copy": Mistake(
@@ -90,7 +97,7 @@ MISTAKES = {
     ),
     "leader leaves gaps": Mistake(
         6,
-        38,
+        16,
         {
             "self.propose(highest.get(slot, NOOP))": (
                 "self.propose(highest[slot]) if slot in highest else "
@@ -172,6 +179,37 @@ MISTAKES = {
     ),
     "leader ignores the reported votes": Mistake(
         6, 5, {"highest.get(slot, NOOP)": "NOOP"}, "leader.py"
+    ),
+    "ballot saved before its value": Mistake(
+        3, 35, {SAVE_VOTE: SAVE_BALLOT + SAVE_VALUE, LOAD_VOTE: LOAD_BOTH}
+    ),
+    "ballot loaded without its value": Mistake(
+        3,
+        5,
+        {
+            SAVE_VOTE: SAVE_BALLOT + SAVE_VALUE,
+            LOAD_VOTE: '[disk["ballot"], disk.get("value")] if "ballot" in disk else None',
+            "max(reported)": "max(reported, key=lambda last: last[0])",
+        },
+    ),
+    "empty proposal ignored": Mistake(
+        1, 20, {"if self.value is None and": 'if body["value"] and self.value is None and'}
+    ),
+    "decision saved, and then never reported": Mistake(
+        3, 2, {REPORT: SAVE_DECIDED + REPORT, **LOAD_DECIDED}
+    ),
+    "decision not reported again": Mistake(3, 2, {REPORT: REPORT + SAVE_DECIDED, **LOAD_DECIDED}),
+    "slot saved, and then never reported": Mistake(
+        4,
+        2,
+        {
+            "self.apply(self.slot, self.log[self.slot])": (
+                'self.save("applied", [self.slot, self.log[self.slot]]); '
+                "self.apply(self.slot, self.log[self.slot])"
+            ),
+            "{}, 1, []": '{}, disk.get("applied", [0])[0] + 1, []',
+        },
+        "store.py",
     ),
     "forwarded request never retried": Mistake(
         6, 5, {"if len(self.waiting) == 1:": "if not self.promised[1]:"}, "leader.py"

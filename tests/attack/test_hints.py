@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.attack.mistakes import MISTAKES, Mistake
+from tests.attack.mistakes import LOAD_VOTE, MISTAKES, SAVE_RAISED_PROMISE, SAVE_VOTE, Mistake
 from tests.attack.support import SOLUTION_WITHOUT_QUORUM, run_attack, write_server, write_solution
 
 from multipaxos.cli import main
@@ -62,6 +62,12 @@ CAUSES = {
     "zero taken for missing": "A key that holds 0 exists",
     "leader ignores the reported votes": "value:null}', with a value that no promise reported",
     "forwarded request never retried": r"sent 'forward .* No timer of n\d fired",
+    "ballot saved before its value": "crashed between two saves .* with one call of save",
+    "ballot loaded without its value": "crashed between two saves .* with one call of save",
+    "empty proposal ignored": "never sent prepare .* The empty string is a value",
+    "decision saved, and then never reported": "saved the decision of slot 1 .* report it again",
+    "decision not reported again": "saved the decision of slot 1 .* report it again",
+    "slot saved, and then never reported": "saved the decision of slot 1 .* report it again",
 }
 OBSERVATIONS = {
     "vote carries another value": "with 'accepted .*', which has another value",
@@ -142,6 +148,18 @@ def test_a_vote_that_needs_no_message_is_not_missed(tmp_path: Path) -> None:
     hint = hint_after(tmp_path, Mistake(1, 0, edits))
 
     assert "a value that no promise reported" in hint
+
+
+def test_a_proposer_is_not_blamed_for_a_false_ballot_in_a_promise(tmp_path: Path) -> None:
+    """Only a restarted acceptor reports a false ballot, so the highest vote is reported truly."""
+    edits = {
+        LOAD_VOTE: f'{LOAD_VOTE} and [self.promised, disk["accepted"][1]]',
+        SAVE_RAISED_PROMISE: f"{SAVE_VOTE.strip()}; {SAVE_RAISED_PROMISE}",
+    }
+
+    hint = hint_after(tmp_path, Mistake(3, 0, edits))
+
+    assert "reports the value without that ballot" in hint
 
 
 def test_a_refusal_is_not_taken_for_a_vote(tmp_path: Path) -> None:

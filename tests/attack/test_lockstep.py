@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from tests.attack.mistakes import MISTAKES, Mistake
+from tests.attack.mistakes import MISTAKES, SAVE_BALLOT, SAVE_VALUE, SAVE_VOTE, Mistake
 from tests.attack.support import (
     SOLUTION_WITHOUT_QUORUM,
     TIMEOUT_SECONDS,
@@ -104,6 +104,36 @@ def test_an_acceptor_may_take_its_promise_from_its_saved_vote(tmp_path: Path) ->
 
     assert run.violation is None
     assert Action.RESTART in [step.action for step in run.steps]
+
+
+def test_an_acceptor_may_save_its_value_before_its_ballot(tmp_path: Path) -> None:
+    """A crash leaves the new value with the old ballot, which can never beat a chosen value."""
+    mistake = MISTAKES["ballot saved before its value"]
+    edits = mistake.edits | {SAVE_VOTE: SAVE_VALUE + SAVE_BALLOT}
+    command = write_solution(tmp_path, mistake.solution, mistake._replace(edits=edits))
+
+    run = run_attack(command, mistake.milestone, only_run=mistake.failing_run).last_run
+
+    assert run.violation is None
+    assert any(step.cut for step in run.steps)
+
+
+def test_a_server_may_save_the_decision_if_it_reports_it_at_its_start(tmp_path: Path) -> None:
+    methods = """
+    def on_start(self, disk):
+        if disk: self.decided(1, disk["decision"])
+        self.is_decided = bool(disk)
+    def on_propose(self, client, body):
+        if not self.is_decided:
+            self.save("decision", body["value"])
+            self.on_start({"decision": body["value"]})
+    """
+    steps = [msgspec.structs.replace(PROPOSE, cut=1), ScheduleStep(Action.RESTART, "n1")]
+
+    with Program(write_server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
+        run = replay(program, Setup(workload="consensus", nodes=1), steps, checks_liveness=True)
+
+    assert run.violation is None
 
 
 def test_a_store_without_a_leader_is_too_slow(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ Reading order:
 - Running a node: protocol, process, reaper (kills leftover processes).
 - Running a cluster: steps, cluster, lockstep, real_time, services (Maelstrom's built-in services).
 - Workloads and their checks: scheduler, workload, consensus, key_value, anomaly.
-- Faults: nemesis, leader_nemesis, late_accept (one scripted run).
+- Faults: nemesis, leader_nemesis, scripted_runs.
 - Tests: run, shrink (minimizes a failing run), campaign (a series of runs).
 - Drawing a failure: run_diagram.
 """

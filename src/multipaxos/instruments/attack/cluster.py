@@ -52,8 +52,8 @@ class Checker(ABC):
         """Record a *reply* to a client."""
 
     @abstractmethod
-    def on_decided(self, node: str, decided: Decided, *, lost_in_crash: bool = False) -> None:
-        """Record a decision. With *lost_in_crash*, *node* crashed before its report was sent."""
+    def on_decided(self, node: str, decided: Decided) -> None:
+        """Record that *node* has reported a decision."""
 
     def on_crash(self, node: str) -> None:  # noqa: B027 - optional
         """Record that *node* has lost its volatile state. Does nothing by default."""

@@ -38,6 +38,8 @@ class ConsensusWorkload(Workload):
     durations: tuple[float, ...] = (0.3, 0.6, 1.2)
     request_counts: tuple[int, ...] = (3, 4, 6)
     burst_fraction = 0.8  # The fraction of requests that closely follow another.
+    reports_outlive_crashes = False
+    """If false, a node that is asked after a restart must report the decision again."""
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
@@ -49,6 +51,8 @@ class ConsensusWorkload(Workload):
         self.learned_values: dict[str, set[str]] = defaultdict(set)
         """The values in each node's gap-free prefix of reported slots."""
         self._first_unreported_slot: dict[str, int] = defaultdict(lambda: 1)
+        self._crashed: set[str] = set()
+        """The nodes that have crashed at least once."""
         self._values = list(VALUES)
         if self.random.random() < EMPTY_VALUE_CHANCE:
             self._values.insert(self.random.randrange(2), "")
@@ -76,16 +80,19 @@ class ConsensusWorkload(Workload):
     @override
     def on_crash(self, node: str) -> None:
         self.requested_values.pop(node, None)
+        self._crashed.add(node)
+        if not self.reports_outlive_crashes:
+            self.reported.pop(node, None)
+            self.learned_values.pop(node, None)
+            self._first_unreported_slot.pop(node, None)
 
     @override
-    def on_decided(self, node: str, decided: Decided, *, lost_in_crash: bool = False) -> None:
+    def on_decided(self, node: str, decided: Decided) -> None:
         value = decided.value
-        if not lost_in_crash and value is not None and canonical_json(value) not in self.proposed:
+        if value is not None and canonical_json(value) not in self.proposed:
             sentence = f"{node} decided {format_json(value)} in slot {decided.slot}"
             raise Violation(VALIDITY, f"{sentence}, but no client has proposed that.")
-        super().on_decided(node, decided, lost_in_crash=lost_in_crash)
-        # A report lost in a crash counts here. Otherwise a restarted node would have to repeat all
-        # its reports.
+        super().on_decided(node, decided)
         reported = self.reported[node]
         reported[decided.slot] = value
         if value is not None and decided.slot < self._first_unreported_slot[node]:
@@ -133,6 +140,8 @@ class ConsensusWorkload(Workload):
     def _describe_missing_decision(self, node: str) -> str:
         slot = self._first_unreported_slot[node]
         reported = self.reported[node]
+        if not reported and node in self._crashed:
+            return "it has reported no decision since its restart"
         if not reported:
             return "it has reported no decision"
         if max(reported) > slot:
@@ -147,6 +156,7 @@ class LogWorkload(ConsensusWorkload):
 
     durations = (0.3, 1.0, 3.0)
     request_counts = (2, 4, 6, 10)
+    reports_outlive_crashes = True  # A restarted node need not repeat its whole log.
 
     @override
     def _pending_proposals(self, node: str) -> list[object]:

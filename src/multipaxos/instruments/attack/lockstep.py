@@ -7,7 +7,6 @@ a ``done`` message when it has handled an event.
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import cache
 
 from msgspec.structs import replace
@@ -19,11 +18,9 @@ from multipaxos.instruments.attack.protocol import (
     HARNESS_NAME,
     PROTOCOL,
     Body,
-    Decided,
     Message,
     Violation,
     format_json,
-    parse_control_message,
 )
 from multipaxos.instruments.attack.services import Services
 from multipaxos.instruments.attack.steps import Action, Event, ScheduleStep, Setup
@@ -180,7 +177,9 @@ class LockstepCluster(Cluster):
         for output in outputs[:crash_point]:
             self._handle_output(node, output)
         if crash_point is not None:
-            self._crash_mid_event(node, outputs[crash_point:])
+            first_unsent = next(iter(outputs[crash_point:]), None)
+            self.events.append(Event("cut", self.time.now, node.name, message=first_unsent))
+            self._crash(node)
         step_outputs = outputs[:crash_point] if self.steps else ()
         self.after_event(node.name, step_outputs)
 
@@ -193,17 +192,6 @@ class LockstepCluster(Cluster):
         outputs = _run_event(process, line)
         self._collect_log(node)
         return outputs
-
-    def _crash_mid_event(self, node: Node, unsent: list[Message]) -> None:
-        self.events.append(Event("cut", self.time.now, node.name, message=next(iter(unsent), None)))
-        for message in unsent:
-            if message.dest != HARNESS_NAME:
-                continue
-            with suppress(ValueError):
-                control_message = parse_control_message(message)
-                if isinstance(control_message, Decided):
-                    self.checker.on_decided(node.name, control_message, lost_in_crash=True)
-        self._crash(node)
 
     @override
     def _stop(self, node: Node) -> None:

@@ -16,7 +16,6 @@ import msgspec
 from multipaxos.instruments.attack.cluster import Cluster
 from multipaxos.instruments.attack.consensus import ConsensusWorkload, LeaderWorkload, LogWorkload
 from multipaxos.instruments.attack.key_value import KeyValueWorkload
-from multipaxos.instruments.attack.late_accept import has_late_accept, play_late_accept
 from multipaxos.instruments.attack.leader_nemesis import LeaderNemesis
 from multipaxos.instruments.attack.lockstep import LockstepCluster
 from multipaxos.instruments.attack.nemesis import DEFAULT_NETWORK, Nemesis, choose_fault_mix
@@ -24,6 +23,7 @@ from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import PROGRESS, Body, Violation
 from multipaxos.instruments.attack.real_time import RealTimeCluster
 from multipaxos.instruments.attack.scheduler import Scheduler
+from multipaxos.instruments.attack.scripted_runs import play_script
 from multipaxos.instruments.attack.steps import Action, Event, ScheduleStep, Setup
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.random_source import RandomSource
@@ -69,9 +69,7 @@ def run_from_seed(program: Program, setup: Setup, *, lockstep: bool = True) -> A
     """Execute the run that the seed of *setup* determines."""
     context = _checked_run(program, setup, lockstep=lockstep, collects_logs=False)
     with context as (run, cluster, workload):
-        if lockstep and has_late_accept(setup):
-            play_late_accept(cluster, workload)
-        else:
+        if not play_script(cluster, workload):
             _inject_faults(cluster, workload)
         _run_fault_free_phase(run, cluster, workload)
     return run

@@ -69,10 +69,8 @@ class Workload(Checker):
         """Check the run so far as a whole. Does nothing by default."""
 
     @override
-    def on_decided(self, node: str, decided: Decided, *, lost_in_crash: bool = False) -> None:
+    def on_decided(self, node: str, decided: Decided) -> None:
         """Check a decision of *node* against the first decision reported for that slot."""
-        if lost_in_crash:
-            return
         first_node, value = self.slots.setdefault(decided.slot, (node, decided.value))
         if canonical_json(value) != canonical_json(decided.value):
             subject = "it" if first_node == node else first_node

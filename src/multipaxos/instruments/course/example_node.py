@@ -42,6 +42,7 @@ class ExampleNode(Node):
         state = replace(state, acceptor=wire.with_link(state.acceptor))
         self.server = servers.Server(self.name, self.nodes, host, state)
         self.server.start()
+        self._report_decision(state)
 
     @override
     def on_timer(self, name: str) -> None:
@@ -66,6 +67,9 @@ class ExampleNode(Node):
 
     def _save(self, state: Any) -> None:
         self.save("state", msgspec.to_builtins(state))
+        self._report_decision(state)
+
+    def _report_decision(self, state: Any) -> None:
         if state.instance > FIRST_LINK:
             self.server.waiting.clear()  # Drop the other values that clients have proposed.
             self.decided(FIRST_LINK, state.last_link.value)

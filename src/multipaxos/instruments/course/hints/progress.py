@@ -49,7 +49,12 @@ def explain_stall(run: Transcript, request: Message | None) -> str | None:
         return hint  # Null is no decision, so the request still waits.
     stall = _Stall(run, request.dest, max(end, run.fault_free_at + run.setup.patience_seconds))
     wrong_reply = explain_wrong_reply(run, only=request)
-    return wrong_reply or stall.follow_round() or stall.follow_request(request)
+    return (
+        wrong_reply
+        or stall.explain_saved_decision()
+        or stall.follow_round()
+        or stall.follow_request(request)
+    )
 
 
 class _Stall:
@@ -64,6 +69,33 @@ class _Stall:
         self.steps = [s for s in run.steps if (s.node, s.restarts) == (node, self.restarts)]
         """Its steps since its last start."""
         self.received = [step.received for step in self.steps if step.received]
+        reports = [sent for sent in run.reports() if sent.sender == node]
+        if run.setup.workload == "consensus":  # A report from before a crash does not count there.
+            reports = [sent for sent in reports if sent.step.restarts == self.restarts]
+        self.reported = {sent.message.body["slot"]: sent.message.body["value"] for sent in reports}
+        self.first_unreported = next(slot for slot in count(1) if slot not in self.reported)
+
+    def explain_saved_decision(self) -> str | None:
+        """Explain that the server saved a decision before a crash, and never reported it since."""
+        run = self.run
+        slot = self.first_unreported
+        if run.setup.workload == "lin-kv" or slot not in self.log:
+            return None
+        for step in run.steps[: self.steps[0].index]:
+            is_news = step.received is not None and step.received.kind not in ANSWERS
+            # The server may save the value, or only a flag which says that it is done.
+            saves_decision = any(
+                saved is True or contains(saved, self.log[slot]) for saved in step.saved_values
+            )
+            if not (step.node == self.node and is_news and saves_decision):
+                continue
+            if run.tells(run.received(self.node, step), slot):
+                return cause(
+                    f"{self.node} saved the decision of slot {slot} and crashed, and has not "
+                    "reported that slot since its restart. If you save a decision, report it "
+                    "again in on_start."
+                )
+        return None
 
     def _rounds_of(self, node: str) -> list[Sent]:
         """Return one ``prepare`` for each round that *node* began."""
@@ -263,9 +295,8 @@ class _Stall:
         is_store = run.setup.workload == "lin-kv"
         if is_store and not has_readable_entries(run):
             return None
-        reports = [sent.message.body for sent in run.reports() if sent.sender == self.node]
-        reported = {report["slot"]: report["value"] for report in reports}
-        first = 1 if is_store else next(slot for slot in count(1) if slot not in reported)
+        reported = self.reported
+        first = 1 if is_store else self.first_unreported
         if not is_store and first in self.log and run.tells(self.received, first):
             other = next((s for s, v in reported.items() if contains(self.log[first], v)), None)
             instead = f" It reported that value for slot {other}." if other else ""
@@ -318,7 +349,9 @@ class _Stall:
         if not own:
             sent = next((s for s in arrival.outputs if s.message.dest in run.setup.names), None)
             if sent is None:
-                return cause(f"{got}, and never sent prepare or accept after that.")
+                is_empty = request.body.get("value") == ""
+                reminder = " The empty string is a value like any other." if is_empty else ""
+                return cause(f"{got}, and never sent prepare or accept after that.{reminder}")
             return cause(
                 f"{got}, and sent {sent} to {sent.message.dest}, but the request was never chosen. "
                 f"{self._describe_timers(arrival)}"

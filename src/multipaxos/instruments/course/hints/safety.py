@@ -98,13 +98,20 @@ def _check_phase_1(run: Transcript, accept: Sent) -> str | None:
         highest = max(quorum_votes, key=lambda vote: vote.ballot, default=None)
         is_majority = len({promise.sender for promise in quorum}) == needed
         if is_majority and (highest is None or highest.value == accept.value):
-            return _unproposed_value(run, accept)
+            return _unproposed_value(run, accept, valid)
     reported = [(promise, vote) for promise, vote in votes.items() if vote]
     promise, vote = max(reported, key=lambda pair: pair[1].ballot)
     earlier = _before(accept.step, run.sent("accept"))
     if run.skips_self and any(s.value == accept.value and s.ballot > vote.ballot for s in earlier):
         return None  # The proposer's own vote may be the highest.
-    return _vote_not_reported(run, promise, vote) or _vote_not_adopted(accept, promise, vote, votes)
+    # The proposer is not to blame if a promise gave a false ballot to the value that it took.
+    sources = [pair for pair in reported if pair[1].value == accept.value]
+    false_reports = (_vote_not_reported(run, *pair) for pair in [(promise, vote), *sources])
+    return (
+        _half_saved_vote(run, accept, valid)
+        or next(filter(None, false_reports), None)
+        or _vote_not_adopted(accept, promise, vote, votes)
+    )
 
 
 def _last_vote(run: Transcript, promise: Sent, slot: int) -> Sent | None:
@@ -123,6 +130,28 @@ def _last_vote(run: Transcript, promise: Sent, slot: int) -> Sent | None:
 def _reports(promise: Sent, vote: Sent) -> bool:
     body = promise.message.body
     return contains(body, vote.value) and contains(body, vote.ballot)
+
+
+def _half_saved_vote(run: Transcript, accept: Sent, promises: list[Sent]) -> str | None:
+    """Find a promise for *accept* that has the ballot of a vote, but not the value of that vote."""
+    for promise in promises:
+        body = promise.message.body
+        for step in run.steps[: promise.step.index]:
+            request = step.received
+            is_half_saved = (
+                step.node == promise.sender and step.is_interrupted and step.saved_values
+            )
+            if not (is_half_saved and request and request.kind == "accept"):
+                continue
+            is_earlier_round = request.slot == accept.slot and request.ballot < promise.ballot
+            lacks_value = contains(body, request.ballot) and not contains(body, request.value)
+            if is_earlier_round and lacks_value:
+                return cause(
+                    f"{step.node} crashed between two saves while it handled {request}. Its "
+                    f"{promise} then reported that ballot without the value {show(request.value)}. "
+                    "Save the ballot and the value together, with one call of save."
+                )
+    return None
 
 
 def _vote_not_reported(run: Transcript, promise: Sent, vote: Sent) -> str | None:
@@ -165,10 +194,10 @@ def _vote_not_adopted(
     )
 
 
-def _unproposed_value(run: Transcript, accept: Sent) -> str | None:
+def _unproposed_value(run: Transcript, accept: Sent, promises: list[Sent]) -> str | None:
     if accept.value is not None or run.setup.workload != "consensus":
         return None
-    return cause(
+    return _half_saved_vote(run, accept, promises) or cause(
         f"{accept.sender} sent {accept}, with a value that no client proposed. Send accept only "
         "with your own value, or with one that a promise has reported."
     )

@@ -44,6 +44,14 @@ class Step:
     received: "Sent | None" = None
     request: Message | None = None
     outputs: list["Sent"] = field(default_factory=list)
+    is_interrupted: bool = False
+    """Whether the server crashed in the middle of this event."""
+
+    @property
+    def saved_values(self) -> list[Any]:
+        """The values that the server saved in this event."""
+        messages = (sent.message for sent in self.outputs if sent.kind == "save")
+        return [message.body["value"] for message in messages if message.dest == HARNESS_NAME]
 
 
 @dataclass(eq=False)
@@ -102,6 +110,7 @@ class Transcript:
                 self.fault_free_at = event.at
             elif event.kind == "cut" or action is Action.CRASH:
                 self.down.add(event.node)
+                latest[event.node].is_interrupted = event.kind == "cut"
             elif event.kind == "output" and event.message and event.node in latest:
                 sent = Sent(event.message, latest[event.node])
                 sent.step.outputs.append(sent)
