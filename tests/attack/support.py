@@ -1,5 +1,6 @@
 """Builds programs for the tests of ``multipaxos attack``, and runs it on them."""
 
+import re
 import shutil
 import sys
 import textwrap
@@ -28,6 +29,22 @@ SOLUTION_WITHOUT_QUORUM = """
         self.decided(1, body["value"])
 """
 """The methods of a server that decides any value that it receives."""
+
+NEVER_TAUGHT = (
+    r"init|lockstep|workloads?|lin-kv|nodes?(?!\.| import)|src|dest|chosen|served"
+    r"|standard (error|output)|history|determinism|shrunk|logs|quorum|\$\.\w+"
+)
+FIRST_TAUGHT_IN = {"no-op": 4, "log": 4, "queue": 4, "entry": 5, "leader": 6, "gap": 6}
+"""The milestone that introduces each of these words."""
+
+
+def untaught_words(text: str, milestone: int) -> list[str]:
+    """Return the technical words in *text* that the course has not taught by *milestone*."""
+    later_words = [word for word, first in FIRST_TAUGHT_IN.items() if first > milestone]
+    pattern = "|".join([NEVER_TAUGHT, *later_words])
+    # Messages are quoted in the student's own words, and a traceback quotes paths.
+    own_words = re.sub(r"(?<!\w)'[^']*'|File \S+", "", text)
+    return [match[0] for match in re.finditer(rf"(?i)(?<!\w)({pattern})\b", own_words)]
 
 
 def write_solution(folder: Path, name: str, mistake: Mistake | None = None) -> tuple[str, ...]:

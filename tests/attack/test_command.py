@@ -58,7 +58,7 @@ def test_a_failure_is_drawn_and_replays_until_the_program_is_fixed(tmp_path: Pat
 
     assert (failed.exit_code, replayed.exit_code, fixed.exit_code) == (1, 1, 0)
     # The warning that there is no sandbox, three labels of the diagram, and the violation.
-    for expected in ("unconfined", "take value=x", "logs: got x", "shows last=x", "Agreement: n"):
+    for expected in ("unconfined", "take value=x", "prints: got x", "shows last=x", "Agreement: n"):
         assert expected in failed.output
     assert replayed.output in failed.output
     assert "breaks no rule now" in fixed.output
@@ -106,11 +106,11 @@ def test_a_failure_in_real_time_is_explained_and_can_be_shown_again() -> None:
         assert "cas_ok" in result.output or "write_ok" in result.output
 
 
-def test_a_workload_mismatch_names_the_workload_that_ran(tmp_path: Path) -> None:
+def test_a_workload_mismatch_names_the_options_that_choose_one(tmp_path: Path) -> None:
     """A student may have left out --milestone."""
     result = attack("", write_server(tmp_path, SOLUTION_WITHOUT_QUORUM))
 
-    assert "which is the workload lin-kv" in " ".join(result.output.split())
+    assert "use --milestone or --workload" in " ".join(result.output.split())
 
 
 def test_a_file_of_the_user_s_is_not_overwritten(tmp_path: Path) -> None:

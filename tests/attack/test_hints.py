@@ -6,7 +6,13 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from tests.attack.mistakes import LOAD_VOTE, MISTAKES, SAVE_RAISED_PROMISE, SAVE_VOTE, Mistake
-from tests.attack.support import SOLUTION_WITHOUT_QUORUM, run_attack, write_server, write_solution
+from tests.attack.support import (
+    SOLUTION_WITHOUT_QUORUM,
+    run_attack,
+    untaught_words,
+    write_server,
+    write_solution,
+)
 
 from multipaxos.cli import main
 from multipaxos.instruments.course.hints import hint_for
@@ -37,7 +43,7 @@ CAUSES = {
     "one ballot for all servers": "ballots that no other server uses",
     "late promise changes the value": "Choose the value once for each ballot",
     "read answered from the local copy": "read of key .* before a majority had accepted that",
-    "leader leaves gaps": r"no value was ever chosen for slot \d",
+    "leader leaves gaps": r"no value was ever decided for slot \d",
     "prepare not answered": r"ignored n\d's 'prepare .* no higher ballot",
     "prepare not sent to oneself": r"only to n\d and n\d, .* including the proposer itself",
     "promise sent to oneself": r"(n\d) sent 'promise .*' only to \1\.",
@@ -57,7 +63,7 @@ CAUSES = {
     "own entry announced": "sent 'chosen .*', but a majority had accepted",
     "announced on the first vote": "sent 'chosen .*' before a majority .* only 1 of 3",
     "unknown slots skipped": "Apply a slot only after all the slots before it",
-    "client never answered": r"accepted it in slot 1\. .* but never served c\d",
+    "client never answered": r"accepted it in slot 1\. .* but never gave c\d a result",
     "msg_id taken for unique": "both have the msg_id 1",
     "zero taken for missing": "A key that holds 0 exists",
     "leader ignores the reported votes": "value:null}', with a value that no promise reported",
@@ -135,6 +141,7 @@ def hint_after(folder: Path, mistake: Mistake, *, shrinks: bool = True) -> str:
 def test_a_mistake_gets_a_true_hint(tmp_path: Path, name: str) -> None:
     hint = hint_after(tmp_path, MISTAKES[name], shrinks=name not in SLOW_TO_SHRINK)
 
+    assert untaught_words(hint, MISTAKES[name].milestone) == []
     if name in OBSERVATIONS:
         assert re.match(f"Seen in this run: .*{OBSERVATIONS[name]}", hint), hint
     else:

@@ -24,7 +24,7 @@ from multipaxos.instruments.attack.campaign import (
     replay_saved_failure,
 )
 from multipaxos.instruments.attack.process import Program
-from multipaxos.instruments.attack.protocol import Violation
+from multipaxos.instruments.attack.protocol import DETERMINISM, Violation
 from multipaxos.instruments.attack.run import replay, run_from_seed
 from multipaxos.instruments.attack.run_diagram import build_scene
 from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
@@ -224,7 +224,7 @@ def test_a_reply_that_takes_most_of_a_second_is_progress(tmp_path: Path) -> None
     with Program(write_server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
         run = replay(program, setup, [], checks_liveness=True)
 
-    assert "asked every node that is up for a read" in str(run.violation)
+    assert "asked every server that is up for a read" in str(run.violation)
 
 
 def test_a_seed_repeats_its_run(tmp_path: Path) -> None:
@@ -288,7 +288,7 @@ def test_nondeterminism_is_reported_with_the_first_differing_line(
 
     violation = find_violation(write_solution(tmp_path, "one_value.py", Mistake(1, 1, edits)))
 
-    assert violation.rule == "Determinism"
+    assert violation.rule == DETERMINISM
     assert violation.explanation.count('"luck"') == 2
 
 

@@ -11,19 +11,20 @@ from tests.attack.support import python_command, run_attack, write_server
 from multipaxos.instruments.attack import process, scheduler
 from multipaxos.instruments.attack.campaign import run_campaign
 from multipaxos.instruments.attack.process import CannotStartError, Program
-from multipaxos.instruments.attack.protocol import Violation
+from multipaxos.instruments.attack.protocol import DETERMINISM, Violation
 
 
 @pytest.mark.parametrize(
     "source, expected_text",
     [
-        ("raise SystemExit(3)", "n1 exited with code 3 before it could answer init."),
+        ("raise SystemExit(3)", "n1 exited with code 3 before it could start."),
         ("class Server: ...", "With a starter, end your file by calling run(Server)."),
         ('print("Hello!")', "n1 printed something that is not a message: Hello!"),
         ('print("\\x1b[2J")', "not a message: \\x1b[2J"),
         ('print(2 * \'{"src":"","dest":"c0","body":{}}\')', "only one thread print at a time"),
         ('print("[" * 100_000)', "not a message"),
         ("print('{\"src\": 1}')", "A message needs src, dest and body"),
+        ("print('{\"body\": -Infinity}')", "JSON has no Infinity or NaN"),
         ("while True: print()", "n1 floods its output"),
         ('while True: print("x" * 9999, end="")', "n1 printed a line of over 4 MiB."),
         (
@@ -41,13 +42,10 @@ def test_a_bad_start_is_explained(source: str, expected_text: str) -> None:
 @pytest.mark.parametrize(
     "statement, expected_text",
     [
-        ('self.send("n9", {"type": "hi"})', 'to "n9": there is no such node or client'),
-        ('self.send("lin-kv", {"type": "read"})', "there is no such node or client"),
-        ('self.save("promised", float("-inf"))', "JSON has no Infinity or NaN"),
+        ('self.send("n9", {"type": "hi"})', 'to "n9": there is no such server or client'),
+        ('self.send("lin-kv", {"type": "read"})', "there is no such server or client"),
         ("self.decided(1, chr(0xDCFF))", "text must be valid Unicode"),
-        ("self.decided(0, 1)", "slots count from 1"),
-        ('self.set_timer("t", "soon")', "at `$.seconds`"),
-        ("self.broadcast(body)", "the nodes flood the network"),
+        ("self.broadcast(body)", "the servers flood the network"),
         ("self.send(self.name, body)", "and still do not finish"),
     ],
 )
@@ -64,7 +62,7 @@ def test_a_bad_message_is_explained(
 
     assert violation is not None
     assert expected_text in violation.explanation
-    assert violation.rule != "Determinism"
+    assert violation.rule != DETERMINISM
 
 
 @pytest.mark.parametrize("is_reusable", [True, False])
@@ -101,7 +99,7 @@ def test_output_between_two_events_is_a_protocol_error(
 @pytest.mark.parametrize(
     "end, awaited, expected_text",
     [
-        ("}", "answer init", "never ended the line. End each message with a newline."),
+        ("}", "start", "never ended the line. End each message with a newline."),
         ("}\r", None, "never ended the line. End each message with a newline."),
         ("", None, "stopped in the middle of a line"),
     ],
@@ -122,14 +120,6 @@ def test_an_unterminated_line_is_reported(
     assert expected_text in str(read_future.exception())
 
 
-def test_a_decision_sent_to_the_client_is_reported_as_misaddressed(tmp_path: Path) -> None:
-    methods = '    def on_propose(self, client, body): self.send(client, {"type": "decided"})'
-
-    violation = run_attack(write_server(tmp_path, methods), 1, shrinks=False).last_run.violation
-
-    assert 'A report goes to "attack", unlike {"src":"n' in str(violation)
-
-
 def test_an_exception_comes_with_its_traceback_and_the_one_step_that_causes_it(
     tmp_path: Path,
 ) -> None:
@@ -138,15 +128,9 @@ def test_an_exception_comes_with_its_traceback_and_the_one_step_that_causes_it(
     run = run_attack(command, 3).last_run
 
     assert run.violation is not None
-    assert 'before it could finish the event "propose"' in run.violation.explanation
+    assert 'before it could finish handling "propose"' in run.violation.explanation
     assert run.violation.log[-1] == "ZeroDivisionError: division by zero"
     assert len(run.steps) == 1
-
-
-def test_a_program_that_never_answers_times_out() -> None:
-    outcome = run_attack(python_command("import time; time.sleep(999)"), 1, timeout_seconds=0.1)
-
-    assert "did not answer init within 0.1 s" in str(outcome.last_run.violation)
 
 
 def test_an_event_that_never_ends_may_be_an_endless_loop() -> None:
@@ -189,7 +173,7 @@ def test_a_flood_of_log_lines_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     violation = run_attack(command, 1).last_run.violation
 
     assert violation is not None
-    assert violation.explanation == "n1 floods its standard error: over 1 MiB."
+    assert violation.explanation == "n1 prints too much: over 1 MiB."
     assert "again and again" in violation.log
 
 

@@ -32,7 +32,7 @@ def test_a_failure_is_stepped_through_and_forked(
 
         chromium.get(url)
         wait_for_text("#verdict", "Agreement: n")
-        wait_for_text("#picture", "logs: <b>got</b> x")
+        wait_for_text("#picture", "prints: <b>got</b> x")
         page.click("#current button")
         wait_for_text("#picture .is-now", "take value=")
         wait_for_text("#undo:not([hidden])", "Undo")

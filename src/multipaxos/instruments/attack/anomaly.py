@@ -45,9 +45,9 @@ class KeyValueCall:
         kind = reply.get("type")
         expected = f"{self.request['type']}_ok"
         if kind not in (expected, "error"):
-            raise ValueError(f"in the workload lin-kv, the reply is {expected} or error")
+            raise ValueError(f"the type of this reply must be {expected} or error")
         if kind == "read_ok" and "value" not in reply:
-            raise ValueError("in the workload lin-kv, read_ok needs a value")
+            raise ValueError("read_ok needs a value")
         return replace(self, reply=reply, returned_at=returned_at)
 
     @property

@@ -21,14 +21,16 @@ from multipaxos.instruments.attack.protocol import (
     DIED,
     STUCK,
     TIME_LIMIT,
+    Message,
     Violation,
-    format_json,
+    describe_output,
 )
 from multipaxos.instruments.attack.run import AttackRun, replay, run_from_seed
 from multipaxos.instruments.attack.services import SERVICES
 from multipaxos.instruments.attack.shrink import is_liveness_failure, shrink, steps_to_reproduce
 from multipaxos.instruments.attack.steps import Event, ScheduleStep, Setup
 from multipaxos.instruments.simulation.random_source import RandomSource
+from multipaxos.trace import printable
 
 FILE_MARKER = b'"multipaxos_attack"'
 """Identifies a file as a saved run, which is safe to overwrite."""
@@ -39,6 +41,12 @@ SMALL_RUNS_MAX = 150
 
 REPEATED_RUNS = 3
 """How many initial runs are executed twice, to check that the program is deterministic."""
+
+DETERMINISM_ADVICE = (
+    "A server must not read the real clock, and must keep all of its state in its object, not in "
+    "global or class variables. With a starter, only the module random and Math.random are safe "
+    'sources of random numbers. Without a starter, use the "seed" of the start event.'
+)
 
 
 @dataclass(kw_only=True)
@@ -147,14 +155,7 @@ def _check_determinism(program: Program, run: AttackRun) -> AttackRun:
         difference = f"this did not happen again: {run.violation.explanation}"
     if difference is not None:
         log = run.violation.log if run.violation else ()
-        # "now" and "seed" are fields of the messages that a node receives.
-        rerun.violation = Violation(
-            DETERMINISM,
-            f"the same run went differently the second time: {difference}\nA node in lockstep "
-            "must take the time from now and its randomness from seed, and keep nothing from one "
-            "init to the next.",
-            log=log,
-        )
+        rerun.violation = Violation(DETERMINISM, f"{difference}\n{DETERMINISM_ADVICE}", log=log)
     return rerun
 
 
@@ -164,11 +165,19 @@ def _first_difference(first: Sequence[Event], second: Sequence[Event]) -> str | 
         first_line = first_event.message if first_event else None
         second_line = second_event.message if second_event else None
         if first_line != second_line:
-            before = format_json(first_line) if first_line else "nothing"
-            after = format_json(second_line) if second_line else "nothing"
             where = f"in step {step}" if step else "at the start"
-            return f"{where}, the line\n  {before}\nbecame\n  {after}"
+            before = _describe_line(first_line)
+            after = _describe_line(second_line)
+            return f"{where}, the first time\n  {before}\nand the second time\n  {after}"
     return None
+
+
+def _describe_line(line: Message | None) -> str:
+    return (
+        "nothing more happened"
+        if line is None
+        else f"{printable(line.src)} {describe_output(line)}"
+    )
 
 
 def _outputs(events: Sequence[Event]) -> Iterator[tuple[int, Event]]:

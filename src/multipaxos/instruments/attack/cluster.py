@@ -25,6 +25,7 @@ from multipaxos.instruments.attack.protocol import (
     Message,
     Save,
     SetTimer,
+    describe_output,
     format_json,
     parse_control_message,
 )
@@ -234,8 +235,7 @@ class Cluster(ABC):
         try:
             self._route(node, message)
         except ValueError as error:
-            body = format_json(message.body)
-            description = f"sent {body} to {format_json(message.dest)}: {error}"
+            description = f"{describe_output(message)}: {error}"
             raise node.process.violation(PROTOCOL, description) from error
 
     def _route(self, node: Node, message: Message) -> None:
@@ -247,9 +247,8 @@ class Cluster(ABC):
             reply = Message(message.dest, node.name, self._services.call(message))
             self._send_packet(message.dest, reply)
         else:
-            raise ValueError(
-                f"there is no such node or client; the nodes are {join_with_and([*self.nodes])}"
-            )
+            servers = join_with_and([*self.nodes])
+            raise ValueError(f"there is no such server or client; the servers are {servers}")
 
     def _handle_control_message(self, node: Node, message: Message) -> None:
         match parse_control_message(message):
@@ -292,13 +291,13 @@ def initialize(process: NodeProcess, line: Body, services: Services | None) -> l
     It may call the *services* meanwhile, as in Maelstrom.
     """
     process.name = line["dest"]
-    process.write(line, awaited="answer init")
+    process.write(line, awaited="start")
     printed = []
     while (message := process.read()).dest != INIT_SENDER:
         if services is not None and message.dest in SERVICES:
             reply = Message(message.dest, process.name, services.call(message))
             # is_new=False keeps the timeout of init running.
-            process.write(reply, awaited="answer init", is_new=False)
+            process.write(reply, awaited="start", is_new=False)
         else:
             printed.append(message)
     if message.kind != "init_ok":

@@ -127,8 +127,11 @@ class ConsensusWorkload(Workload):
         node = next(filter(self._pending_proposals, self.requested_values))
         hint = ""
         if self.first_unmatched_reply:
-            # The node sent its report to a client. "attack" is the harness's address.
-            hint = f' A report goes to "attack", unlike {format_json(self.first_unmatched_reply)}.'
+            client = self.first_unmatched_reply.dest
+            hint = (
+                f" A report went to the client {client}. Call decided(slot, value), which sends it "
+                'to "attack".'
+            )
         value = self._pending_proposals(node)[0]
         raise Violation(
             PROGRESS,

@@ -40,7 +40,9 @@ CANARY_READS_MAX = 20
 UNMATCHED_REPLIES_MAX = 20
 """The run fails early if this many replies match no request before any reply has matched."""
 
-UNMATCHED_REPLY_HINT = "in_reply_to must be the msg_id of one of that client's requests"
+UNMATCHED_REPLY_HINT = (
+    "a reply needs its request's msg_id as in_reply_to, which reply(client, request, body) adds"
+)
 
 
 class KeyValueWorkload(Workload):
@@ -179,7 +181,7 @@ class KeyValueWorkload(Workload):
     def summary(self) -> dict[str, int]:
         statuses = Counter(call.status for call in self.calls.values())
         return {
-            "requests served": statuses[Status.OK],
+            "requests answered": statuses[Status.OK],
             "refused": statuses[Status.REFUSED],
             "with unknown outcome": statuses[Status.UNKNOWN],
         }
@@ -237,7 +239,7 @@ class KeyValueWorkload(Workload):
                 return
         last = None if self._last_reply is earlier else self._last_reply
         if self.first_unmatched_reply is not None and last is None:
-            ignored = format_json(self.first_unmatched_reply)
+            ignored = format_json(self.first_unmatched_reply.body)
             sentence = f"{attempts[0].description} got no reply. Clients have ignored {ignored}"
             raise Violation(
                 PROTOCOL, f"{client}'s {sentence}: {UNMATCHED_REPLY_HINT}.", since=started_at
@@ -249,8 +251,8 @@ class KeyValueWorkload(Workload):
         report_since = 0.0 if scheduler.cluster.is_lockstep else started_at
         raise Violation(
             PROGRESS,
-            f"{client} asked every node that is up for a {attempts[0].description}. After "
-            f"{self._describe_timeout(scheduler)}, none has served it.{last_reply_text}",
+            f"{client} asked every server that is up for a {attempts[0].description}. After "
+            f"{self._describe_timeout(scheduler)}, none has given a result.{last_reply_text}",
             since=report_since,
             request=Message(client, nodes[0], attempts[0].request),
         )

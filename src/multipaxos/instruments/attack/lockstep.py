@@ -80,7 +80,7 @@ def find_output_between_events(program: Program, inputs: Sequence[Body]) -> Viol
 def _run_event(process: NodeProcess, line: Body) -> list[Message]:
     """Send *line*, and return what the node prints until it is done."""
     kind = format_json(line["body"].get("type", "message"))
-    process.write(line, awaited=f"finish the event {kind}")
+    process.write(line, awaited=f"finish handling {kind}")
     outputs = []
     while True:
         output = process.read()

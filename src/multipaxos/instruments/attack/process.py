@@ -35,7 +35,7 @@ from multipaxos.instruments.attack.protocol import (
     Message,
     Violation,
     decode,
-    format_json,
+    describe_output,
 )
 from multipaxos.trace import printable
 
@@ -54,12 +54,16 @@ LINE_BYTES_EXTRA = 200
 LOG_BYTES_MAX = 256 * MIB
 LOG_BYTES_READ = 64 * 1024
 LOG_TAIL_LINES = 12
-FLUSH_ADVICE = "It must read its input line by line, and flush its output"
-# A starter is the skeleton code that our course gives to students.
+# A starter is the skeleton code that our course gives to students. It hides the protocol from them.
+FLUSH_ADVICE = "Without a starter, it must read its input line by line, and flush its output"
 LOOP_ADVICE = "It must keep reading its input. With a starter, end your file by calling run(Server)"
 NEWLINE_ADVICE = "End each message with a newline"
+PRINT_ADVICE = (
+    "With a starter, print only inside the methods of your server. Without a starter, the output "
+    "is for one JSON object per line, and anything else belongs on stderr"
+)
 # In lockstep mode, the harness (named "attack") controls time, and awaits "done" after each input.
-LOCKSTEP_ADVICE = 'Is it in an endless loop? It must send "done" to "attack", and flush its output'
+LOCKSTEP_ADVICE = 'Without a starter, it must send "done" to "attack", and flush its output'
 
 
 class CannotStartError(MultipaxosError):
@@ -77,7 +81,7 @@ class NodeProcess:
         """Start *command* in *folder*. Raises OSError."""
         self.name = ""
         self.awaited: str | None = None
-        """What the harness is waiting for the process to do, such as "answer init"."""
+        """What the harness is waiting for the process to do, such as "start"."""
         self.inputs: list[Body] = []
         """The lines sent since the last ``init``. Only lockstep (virtual-time) runs record them."""
         self._last_message: Message | None = None
@@ -138,9 +142,8 @@ class NodeProcess:
                     PROTOCOL, f"printed a line of over {LINE_BYTES_MAX // MIB} MiB"
                 )
             if self._lines > OUTPUT_LINES_MAX or self._bytes > OUTPUT_BYTES_MAX:
-                raise self.violation(
-                    STUCK, f"floods its output: {self._lines:,} lines in answer to one message"
-                )
+                flood = f"floods its output: {self._lines:,} lines in answer to one message"
+                raise self.violation(STUCK, f"{flood}. It may be in an endless loop")
             self._run_bytes += len(line) + LINE_BYTES_EXTRA
             if self._run_bytes > RUN_BYTES_MAX:
                 raise self.violation(STUCK, "floods its output: it prints too much in one run")
@@ -185,15 +188,15 @@ class NodeProcess:
         if self._kill_reason or self._is_killed:
             return
         if self.log_bytes > LOG_BYTES_MAX:
-            self._kill_reason = STUCK, f"floods its standard error: over {LOG_BYTES_MAX // MIB} MiB"
+            self._kill_reason = STUCK, f"prints too much: over {LOG_BYTES_MAX // MIB} MiB"
         elif awaited is not None and is_past_deadline:
             self._kill_reason = TIME_LIMIT, "had not finished its runs when the time was up"
         elif awaited is not None and self._waited_seconds > timeout_seconds:
             description = f"did not {awaited} within {timeout_seconds:g} s."
             if self._last_message:
-                description += f" Its last line was {format_json(self._last_message)}."
+                description += f" It last {describe_output(self._last_message)}."
             advice = LOCKSTEP_ADVICE if self.inputs else FLUSH_ADVICE
-            self._kill_reason = STUCK, f"{description} {advice}"
+            self._kill_reason = STUCK, f"{description} Is it in an endless loop? {advice}"
         elif self._is_mid_line and self._line_seconds > max(timeout_seconds, TIMEOUT_SECONDS):
             self._kill_reason = STUCK, f"stopped in the middle of a line. {FLUSH_ADVICE}"
         if self._kill_reason:
@@ -242,7 +245,7 @@ class NodeProcess:
         except msgspec.ValidationError as error:
             why = f"A message needs src, dest and body: {error}"
         except (ValueError, RecursionError) as error:
-            why = "Standard output is for JSON, one object per line; log to standard error"
+            why = PRINT_ADVICE
             if "trailing characters" in str(error) and _begins_with_object(line):
                 why = f"{NEWLINE_ADVICE}, and let only one thread print at a time"
             elif _begins_with_object(line):  # Python's json module allows more than JSON does.

@@ -37,7 +37,7 @@ VALIDITY = "Validity"
 PROGRESS = "Progress"
 SPEED = "Speed"
 LINEARIZABILITY = "Linearizability"
-DETERMINISM = "Determinism"
+DETERMINISM = "The run does not repeat"
 PROTOCOL = "Protocol"
 DIED = "The program died"
 STUCK = "The program is stuck"
@@ -105,12 +105,8 @@ class CancelTimer(Struct, tag="cancel_timer"):
 class Decided(Struct, tag="decided"):
     """The node has learned that *slot* holds *value*; None is a no-op."""
 
-    slot: int
+    slot: Annotated[int, Meta(ge=1)]
     value: Any
-
-    def __post_init__(self) -> None:
-        if self.slot < 1:
-            raise ValueError("slots count from 1")
 
 
 class Show(Struct, tag="show"):
@@ -125,12 +121,25 @@ class Done(Struct, tag="done"):
 
 ControlMessage: TypeAlias = Save | SetTimer | CancelTimer | Decided | Show | Done
 
+REQUIREMENTS = {
+    "save": "the key must be a string, and there must be a value",
+    "set_timer": "a timer needs a name that is a string, and a number of seconds from 0 to 1e9",
+    "cancel_timer": "the name of a timer must be a string",
+    "decided": "slots count from 1, in whole numbers, and there must be a value",
+    "show": "the state must consist of named fields",
+}
+"""What each control message needs. A student knows these messages as methods of the starter."""
+
 decode = msgspec.json.Decoder(Message).decode
 
 
 def parse_control_message(message: Message) -> ControlMessage:
     """Return the control message in the body of *message*. Raises ValueError."""
-    control_message: ControlMessage = msgspec.convert(message.body, ControlMessage)
+    try:
+        control_message: ControlMessage = msgspec.convert(message.body, ControlMessage)
+    except msgspec.ValidationError as error:
+        requirement = REQUIREMENTS.get(message.kind, "attack does not know this type")
+        raise ValueError(requirement) from error
     return control_message
 
 
@@ -148,3 +157,12 @@ def canonical_json(value: object) -> str:
 def format_json(value: object) -> str:
     """Return *value* as JSON for an error message: short, and safe for a terminal."""
     return printable(msgspec.json.encode(value).decode(), length_max=DISPLAY_LENGTH_MAX)
+
+
+def describe_output(message: Message) -> str:
+    """Say what a node did by printing *message*, such as ``called save with {...}``."""
+    if message.dest != HARNESS_NAME:
+        return f"sent {format_json(message.body)} to {format_json(message.dest)}"
+    arguments = {name: value for name, value in message.body.items() if name != "type"}
+    kind = printable(message.kind, length_max=DISPLAY_LENGTH_MAX)
+    return f"called {kind} with {format_json(arguments)}"

@@ -197,7 +197,7 @@ class _RowBuilder:
             case "cut":  # A crash in the middle of an event.
                 self._add_crash(event.node, _describe_crash(event.message))
             case "log":
-                self._add_note(event.node, f"logs: {event.text}", "log")
+                self._add_note(event.node, f"prints: {event.text}", "log")
             case "wires" | "calm":  # A change of partitions, or the end of all faults.
                 self.rows.append(self.banner(event.text, BannerKind.PARTITION))
             case "pause" | "resume":

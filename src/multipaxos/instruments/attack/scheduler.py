@@ -51,7 +51,9 @@ class Scheduler:
         cluster = self.cluster
         while not until():
             if cluster.is_lockstep and len(cluster.steps) > self._steps_max:
-                explanation = f"the nodes have taken {STEPS_MAX:,} steps, and still do not finish."
+                explanation = (
+                    f"the servers have taken {STEPS_MAX:,} steps, and still do not finish."
+                )
                 raise Violation(PROGRESS, explanation)
             if not cluster.advance(limit):
                 return bool(until())
@@ -60,7 +62,7 @@ class Scheduler:
     def send(self, packet: Packet) -> None:
         """Put *packet* on the network."""
         if self.network.in_flight > IN_FLIGHT_MAX:
-            explanation = f"the nodes flood the network: {IN_FLIGHT_MAX:,} messages are in flight."
+            explanation = f"the servers flood the network with {IN_FLIGHT_MAX:,} messages at once."
             raise Violation(STUCK, explanation)
         if packet.message.src in self.cluster.nodes:
             self.network.send(packet)

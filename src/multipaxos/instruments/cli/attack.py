@@ -75,8 +75,8 @@ FAILURE_FILE = Path("attack.json")
 FILE_LENGTH_MAX = 200_000_000
 
 WRONG_WORKLOAD_HINT = (
-    "No write was served. The clients sent read, write and cas, which is the workload lin-kv; if "
-    "the program is for another one, see --workload and --milestone."
+    "No write succeeded. The clients sent read, write and cas, as in milestone 5 of the course. To "
+    "send other requests, use --milestone or --workload."
 )
 
 SETUP_OPTIONS = ("workload", "nodes", "faults", "seconds")
@@ -281,20 +281,20 @@ def print_success(
     console: Console, outcome: CampaignResult, milestone: int | None, runs: int | None
 ) -> None:
     """Print that no run broke a rule, and how much happened in them."""
-    mode = "lockstep" if outcome.last_run.is_lockstep else "real time"
+    mode = "" if outcome.last_run.is_lockstep else " in real time"
     totals = ", ".join(
         f"{count:,} {description}" for description, count in outcome.summary.items() if count
     )
-    console.print(f"{pluralize(outcome.runs, 'run')} in {mode}: {outcome.steps:,} steps, {totals}.")
+    console.print(f"{pluralize(outcome.runs, 'run')}{mode}: {outcome.steps:,} steps, {totals}.")
     if outcome.undecided:
         undecided_runs = pluralize(outcome.undecided, "run")
         console.print(
-            f"Undecided: the history of {undecided_runs} was too hard to check.", style="bold"
+            f"No verdict: the replies in {undecided_runs} were too hard to check.", style="bold"
         )
         return
     required_runs = [0] if milestone is None else [*MILESTONES[milestone - 1].runs.values()]
     if runs is not None and runs < max(required_runs):
-        qualifier = " of a workload" if len(required_runs) > 1 else ""
+        qualifier = " of one kind" if len(required_runs) > 1 else ""
         requirement = f"passing the milestone takes {max(required_runs):,} runs{qualifier}"
         console.print(f"No rule was broken, but {requirement}.")
         return
@@ -311,7 +311,7 @@ def describe_discovery(outcome: CampaignResult) -> str:
     if not steps:
         return f"Found in run {outcome.runs}. It fails even without faults."
     original_steps = outcome.steps_before_shrinking
-    return f"Found in run {outcome.runs}, and shrunk from {original_steps} steps to {steps}."
+    return f"Found in run {outcome.runs}, and shortened from {original_steps} steps to {steps}."
 
 
 def print_failure(console: Console, run: AttackRun) -> None:
@@ -329,7 +329,7 @@ def print_failure(console: Console, run: AttackRun) -> None:
         scene = excerpt(scene, since=violation.since, rows_max=ROWS_MAX, keeps_end=keeps_end)
         console.print(draw_with_legend(scene, width=width, wraps=True), end="\n\n")
     if violation.log:
-        console.print("Its last lines of standard error:")
+        console.print("Its last printed lines and errors:")
         console.print(textwrap.indent("\n".join(violation.log), "  "), end="\n\n")
     for line in map(printable, str(violation).splitlines()):
         is_quotation = line.startswith(" ")

@@ -284,7 +284,7 @@ class _Stall:
                 return f"{since.node} set a timer for {seconds:.3g} s, which is too long to wait."
         return (
             f"No timer of {since.node} fired after that, and it never began another round. Keep a "
-            "timer set until the request is served."
+            "timer set for as long as a client waits."
         )
 
     # -- from the log to the reply -----------------------------------------------------------------
@@ -313,8 +313,8 @@ class _Stall:
             return None
         return cause(
             f"{self.node} got {_name(request)}, and a majority accepted it in slot {home}. "
-            f"{self._describe_news(home)}, but never served {request.src}. The server that was "
-            "asked must apply the entry and reply, also to a retry."
+            f"{self._describe_news(home)}, but never gave {request.src} a result. The server "
+            "that was asked must apply the entry and reply, also to a retry."
         )
 
     def _describe_news(self, slot: int) -> str:
@@ -325,8 +325,8 @@ class _Stall:
     def _explain_unknown_slot(self, slot: int, where: str) -> str:
         if slot not in self.log:
             return cause(
-                f"{where}, but no value was ever chosen for slot {slot}. No slot may stay empty: "
-                "propose in the gap, if need be a no-op."
+                f"{where}, but no value was ever decided for slot {slot}. No slot may stay empty: "
+                "propose a value for it, or a no-op."
             )
         fact = (
             f"A majority accepted {show(self.log[slot])} in slot {slot}, but no message told "
@@ -353,16 +353,16 @@ class _Stall:
                 reminder = " The empty string is a value like any other." if is_empty else ""
                 return cause(f"{got}, and never sent prepare or accept after that.{reminder}")
             return cause(
-                f"{got}, and sent {sent} to {sent.message.dest}, but the request was never chosen. "
-                f"{self._describe_timers(arrival)}"
+                f"{got}, and sent {sent} to {sent.message.dest}, but the request was never "
+                f"decided. {self._describe_timers(arrival)}"
             )
         if own[-1].step.at > self.end - RETRY_SECONDS_MAX or own[-1].slot not in self.log:
-            busy = f"{got}, which was never chosen. Its last proposal was {own[-1]}."
+            busy = f"{got}, which was never decided. Its last proposal was {own[-1]}."
             return self._explain_foreign_vote() or seen(busy)
         return cause(
             f"{got}. It last proposed in slot {own[-1].slot}, which went to "
             f"{show(self.log[own[-1].slot])}, and never proposed the request in a later slot. A "
-            "request must stay in the queue, and be proposed in the next slot, until it is chosen."
+            "request must stay in the queue, and be proposed in the next slot, until it is decided."
         )
 
     def _explain_foreign_vote(self) -> str | None:

@@ -98,7 +98,7 @@ function inFlightCard({ inFlight, nodes }) {
 }
 
 function logCard({ log }) {
-  return log.length ? card({}, ["Last lines of standard error"], domNode("pre", { text: log.join("\n") })) : null;
+  return log.length ? card({}, ["Last printed lines and errors"], domNode("pre", { text: log.join("\n") })) : null;
 }
 
 createTheme(domPart("theme"));

@@ -21,6 +21,12 @@ class Node {
 
   /** Send `body`, which needs a `type`. It travels as JSON, so write null, not undefined. */
   send(receiver, body) {
+    if (typeof receiver !== "string") {
+      throw new Error(`The receiver must be a name such as "n2", not ${JSON.stringify(receiver)}.`);
+    }
+    if (body?.type === undefined) {
+      throw new Error(`A message must be an object with a "type", not ${JSON.stringify(body)}.`);
+    }
     output += JSON.stringify({ src: this.name, dest: receiver, body }) + "\n";
   }
 
@@ -64,7 +70,7 @@ class Node {
 
 /** Hand each line of the input to a server of `serverClass`. */
 function run(serverClass) {
-  console.log = console.error; // What you print goes to the log, and into the picture.
+  console.log = console.error; // What you print goes into the picture of the run.
   let server;
   readline.createInterface({ input: process.stdin }).on("line", (line) => {
     const { src, body, now } = JSON.parse(line);
@@ -84,7 +90,8 @@ function handle(server, sender, body, now) {
   if (sender !== "attack") {
     const method = server[`on_${body.type}`];
     if (method === undefined) throw new Error(`Your server has no method on_${body.type}.`);
-    method.call(server, sender, body);
+    const result = method.call(server, sender, body);
+    if (result?.type) console.log(`on_${body.type} returned a message. To send it, call send or reply.`);
   } else if (body.type === "start") {
     Math.random = seeded(body.seed); // So Math.random is safe to use.
     server.on_start(body.disk);

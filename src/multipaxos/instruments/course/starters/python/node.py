@@ -28,8 +28,17 @@ class Node:
 
     def send(self, receiver: str, body: Body) -> None:
         """Send *body*, which needs a "type". It travels as JSON, so a tuple arrives as a list."""
+        if not isinstance(receiver, str):
+            raise TypeError(f'The receiver must be a name such as "n2", not {receiver!r}.')
+        if not isinstance(body, dict) or "type" not in body:
+            raise TypeError(f'A message must be a dictionary with a "type", not {body!r}.')
         message = {"src": self.name, "dest": receiver, "body": body}
-        _output.write(json.dumps(message) + "\n")
+        try:
+            line = json.dumps(message, allow_nan=False)
+        except (TypeError, ValueError) as error:
+            # A traceback through the module json would crowd out the line that has the mistake.
+            raise TypeError(f"JSON cannot hold {body!r}: {error}.") from None
+        _output.write(line + "\n")
 
     def broadcast(self, body: Body) -> None:
         """Send *body* to every server, including this one."""
@@ -66,7 +75,7 @@ _output = sys.stdout
 
 def run(server_class: type[Node]) -> None:
     """Hand each line of the input to a server of *server_class*."""
-    sys.stdout = sys.stderr  # What you print goes to the log, and into the picture.
+    sys.stdout = sys.stderr  # What you print goes into the picture of the run.
     server = server_class()
     for line in sys.stdin.buffer:
         message = json.loads(line)
@@ -84,10 +93,19 @@ def run(server_class: type[Node]) -> None:
 def _handle(server: Node, sender: str, body: Body, now: float) -> None:
     server.now = now
     if sender != "attack":
-        getattr(server, f"on_{body['type']}")(sender, body)
+        _handle_message(server, sender, body)
     elif body["type"] == "start":
         random.seed(body["seed"])  # So the module random is safe to use.
         server.on_start(body["disk"])
     else:
         server.on_timer(body["name"])
     server.send("attack", {"type": "done"})
+
+
+def _handle_message(server: Node, sender: str, body: Body) -> None:
+    name = f"on_{body['type']}"
+    if not hasattr(server, name):
+        raise AttributeError(f"Your server has no method {name}.")
+    result = getattr(server, name)(sender, body)
+    if isinstance(result, dict) and "type" in result:
+        sys.stderr.write(f"{name} returned a message. To send it, call send or reply.\n")
