@@ -30,7 +30,7 @@ class Node:
         """Send *body*, which needs a "type". It travels as JSON, so a tuple arrives as a list."""
         if not isinstance(receiver, str):
             raise TypeError(f'The receiver must be a name such as "n2", not {receiver!r}.')
-        if not isinstance(body, dict) or "type" not in body:
+        if "type" not in body:
             raise TypeError(f'A message must be a dictionary with a "type", not {body!r}.')
         message = {"src": self.name, "dest": receiver, "body": body}
         try:
