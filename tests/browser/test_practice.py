@@ -7,6 +7,7 @@ Internal invariant numbers, such as I1, must not be shown to the student.
 import re
 from pathlib import Path
 
+import pytest
 from harness.browser.page import Page
 
 CORRECT_SOLUTION = (Path(__file__).parents[1] / "practice/solutions/promise.py").read_text()
@@ -48,6 +49,24 @@ def test_the_editor_shows_all_instructions_highlighted(page: Page) -> None:
     assert page.find(".practice-highlighted .is-name").text == "receive_prepare"
     keywords = [element.text for element in page.find_all(".practice-highlighted .is-keyword")]
     assert "raise" in keywords
+
+
+@pytest.mark.parametrize("height", [624, 768], ids=["window", "full screen"])
+def test_a_small_laptop_shows_the_place_to_type_in_every_exercise(page: Page, height: int) -> None:
+    is_in_view = """
+        const line = [...document.querySelectorAll(".practice-highlighted > div")]
+          .find((one) => one.textContent.includes("NotImplementedError")).getBoundingClientRect();
+        const head = document.querySelector(".practice-head").getBoundingClientRect();
+        const panel = document.querySelector("#panel-practice").getBoundingClientRect();
+        return line.top >= head.bottom && line.bottom <= panel.bottom;
+    """
+    page.resize(1366, height)
+    open_exercises(page)
+    names = [option.get_attribute("value") for option in page.find_all(".practice-head option")]
+
+    for name in names:
+        page.select_option(".practice-head select", str(name))
+        assert page.run_js(is_in_view), name
 
 
 def test_the_counterexample_is_removed_once_the_solution_is_correct(page: Page) -> None:

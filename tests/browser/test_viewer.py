@@ -57,11 +57,12 @@ def test_the_cause_of_a_step_is_explained_in_full(page: Page) -> None:
     position = next(mark["events"] for mark in marks if mark["command"] == "deliver C->B Prepare")
     page.open(f"#script={quote(script, safe='')}&at={position}")
     assert page.find_all(".panel:not([hidden])") == [], "panels are closed until they are wanted"
+    drawn = "return [...document.querySelectorAll('#spacetime text')].map((one) => one.textContent)"
+    assert "Promise: had x (2.A)" in page.run_js(drawn)
+
     page.click("#tab-why")
 
     assert page.text("#panel-why h2").startswith("B promises 3.C")
-    drawn = "return [...document.querySelectorAll('#spacetime text')].map((one) => one.textContent)"
-    assert "Promise: had x (2.A)" in page.run_js(drawn)
 
 
 def _title(name: str) -> str:
@@ -272,6 +273,24 @@ def test_a_selected_event_is_explained(page: Page) -> None:
     assert "chosen" in why
     assert "Paxos Made Simple" in why
     assert ".py" in why
+
+
+@pytest.mark.parametrize("height", [624, 768], ids=["window", "full screen"])
+def test_a_small_laptop_shows_the_explanation_and_the_ring(page: Page, height: int) -> None:
+    is_in_view = """
+        const paragraph = document.querySelector(".why-paragraph").getBoundingClientRect();
+        const panel = document.querySelector("#panel-why").getBoundingClientRect();
+        return paragraph.bottom <= panel.bottom;
+    """
+    page.resize(1366, height)
+    page.open("#scenario=04_value_survives_its_proposer")
+    page.wait(lambda: page.title == _title("04_value_survives_its_proposer"), "the scenario")
+
+    page.press_on_page(page.keys.HOME, "d", "1")
+
+    page.find(".why-paragraph")
+    assert page.run_js(is_in_view)
+    assert page.find("#ring").is_displayed()
 
 
 def test_light_and_dark_differ_and_both_are_legible(page: Page) -> None:

@@ -66,6 +66,10 @@ export function createPracticeEditor(changed, check) {
     mark(numbers) {
       [...copy.children].forEach((line, place) => line.classList.toggle("is-marked", numbers.includes(place + 1)));
     },
+    /** Return the element of the first line that contains *text*, if any does. */
+    lineWith(text) {
+      return [...copy.children].find((line) => line.textContent.includes(text));
+    },
     /** Put the caret at the end of line *number*, and scroll there. */
     goTo(number) {
       const end = field.value.split("\n").slice(0, number).join("\n").length;

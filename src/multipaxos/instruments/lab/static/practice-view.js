@@ -7,6 +7,8 @@ import { storageKeep, storageRead } from "./storage.js";
 
 const PRACTICE_KEY = "multipaxos-practice"; // in the browser: what was written, and what is right
 
+const PRACTICE_STUB = "raise NotImplementedError"; // in a skeleton: where the reader types
+
 const PRACTICE_LINES_MAX = 6; // shown of what a solution prints
 const PRACTICE_SECONDS_MAX = 120; // a solution that does not end is stopped then
 
@@ -74,6 +76,14 @@ function practiceRuns(store, actions) {
   };
 }
 
+/** Scroll *panel* from its top, just far enough to show *line* and some room below it. */
+function practiceScrollTo(panel, line) {
+  panel.scrollTop = 0;
+  if (!line) return;
+  const { bottom, height } = line.getBoundingClientRect();
+  panel.scrollTop = bottom + 2 * height - panel.getBoundingClientRect().bottom;
+}
+
 /** Make the panel in *element*. */
 export function createPracticeView(element, store, actions) {
   const view = { exercises: null, name: "", progress: practiceRead() };
@@ -129,6 +139,7 @@ export function createPracticeView(element, store, actions) {
     said.replaceChildren();
     showRun(null);
     list();
+    practiceScrollTo(element, editor.lineWith(PRACTICE_STUB));
   };
   choice.addEventListener("change", () => open(choice.value));
   const see = async ({ panel }) => {
@@ -136,8 +147,8 @@ export function createPracticeView(element, store, actions) {
     if (panel !== "practice" || view.exercises) return;
     view.exercises = await actions.api.ask("exercises");
     const next = view.exercises.find(({ name }) => !view.progress[name]?.isRight) ?? view.exercises[0];
-    open(next.name);
     element.append(domNode("div", { class: "practice-head bar" }, choice, button, again), said, editor.element);
+    open(next.name);
   };
   store.watch(see, "panel");
 }
