@@ -18,6 +18,8 @@ from multipaxos.instruments.cli.server_harness import loopback_servers, write_co
 
 SERVER_CARD_SELECTOR = '.live-card[data-server="{}"]'
 
+HAS_DECISION_JS = "return document.querySelector('.tick.is-decisions').getTotalLength() > 0"
+
 
 @pytest.fixture(scope="module")
 def cluster_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
@@ -108,6 +110,65 @@ def test_writes_succeed_while_a_server_is_killed_or_paused(cluster_page: Page) -
         lambda: expected_kinds <= recorded_event_kinds(cluster_page) or None,
         f"{expected_kinds} in the list",
     )
+
+
+def test_a_card_shows_the_value_of_its_server(cluster_page: Page) -> None:
+    write_value(cluster_page, "A", "on the card")
+
+    value = f"{SERVER_CARD_SELECTOR.format('A')} [data-live=held]"
+    cluster_page.wait(lambda: cluster_page.text(value) == '"on the card"', "the value")
+
+
+def test_a_crash_from_before_the_picture_is_not_drawn(cluster_page: Page) -> None:
+    write_value(cluster_page, "A", "with C")
+    apply_action(cluster_page, "C", "kill", "down")
+    cluster_page.find('.live-line[data-kind="crashed"]')
+
+    def is_down_without_a_crash() -> bool:
+        runs = len(cluster_page.find_all("[data-branch]"))
+        cluster_page.click('[data-freeze="1"]')
+        cluster_page.wait(lambda: len(cluster_page.find_all("[data-branch]")) > runs, "a new run")
+        cluster_page.press_on_page(cluster_page.keys.HOME)
+        cluster_page.wait_for_render()
+        is_down = bool(cluster_page.find_all("#spacetime .st-column.is-down"))
+        return is_down and "crash" not in cluster_page.text("#spacetime")
+
+    cluster_page.wait(is_down_without_a_crash, "a second that begins after the crash")
+    apply_action(cluster_page, "C", "restart", "up")
+
+
+def test_a_reopened_page_shows_the_newest_link(cluster_page: Page) -> None:
+    """Later events, such as a pause, must not push it out of the picture."""
+    write_value(cluster_page, "A", "newest")
+    cluster_page.wait(lambda: "newest" in cluster_page.text("#spacetime"), "the link is drawn")
+
+    def has_moved_on() -> bool:
+        apply_action(cluster_page, "C", "pause", "paused")
+        apply_action(cluster_page, "C", "resume", "up")
+        return cluster_page.run_js(HAS_DECISION_JS) is False
+
+    cluster_page.wait(has_moved_on, "a picture without the link")
+    cluster_page.driver.get("data:,")
+    cluster_page.open()
+
+    assert cluster_page.run_js(HAS_DECISION_JS)
+
+
+def test_the_link_to_the_exercises_opens_them_every_time(cluster_page: Page) -> None:
+    for _ in range(2):
+        cluster_page.click("[data-page=Exercises]")
+        cluster_page.wait(lambda: cluster_page.text("#panel-practice"), "the exercises")
+        cluster_page.click("#tab-live")
+
+
+def test_an_exercise_is_checked_on_a_page_that_opens_with_it(cluster_page: Page) -> None:
+    cluster_page.driver.get("data:,")
+    cluster_page.open("#panel=practice")
+
+    cluster_page.click("[data-practice=check]")
+
+    assert "is not written yet" in cluster_page.find(".practice-said h3").text
+    cluster_page.click("#tab-live")
 
 
 def test_a_reopened_page_shows_the_current_faults(cluster_page: Page) -> None:

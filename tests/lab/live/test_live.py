@@ -183,6 +183,49 @@ def test_old_events_are_dropped(harness: LiveHarness) -> None:
     assert harness.stream.oldest_index == 50
 
 
+def decision(seconds: float, server: str, number: int, link: object) -> TraceEvent:
+    return event(seconds, server, "learned", instance=number, link=link, told_by="C", text="")
+
+
+def link_of(*command: str) -> object:
+    update = {"type": "Update", "request_id": "client/1", "command": command, "since": 1}
+    return {"type": "Updates", "updates": [update]}
+
+
+def test_each_server_keeps_its_value_until_it_learns_another(harness: LiveHarness) -> None:
+    """An election or a read changes no value, and old events are dropped."""
+    new_master = {"type": "NewMaster", "uid": "A", "lease_seconds": 1.0, "bid": "b"}
+    harness.write(
+        decision(1.0, "A", 1, link_of("SET", "x")), decision(1.0, "B", 1, link_of("SET", "x"))
+    )
+    harness.write(decision(2.0, "A", 2, link_of("SET", "y")), decision(3.0, "A", 3, new_master))
+    harness.write(decision(3.5, "A", 4, link_of("GET")))
+    harness.write(event(3.0, "C", "caught up", instance=3, value="y", text=""))
+    harness.write(*(event(4.0, kind="resumed") for _ in range(BUFFERED_EVENTS_MAX)))
+
+    cards = harness.live.events_since(0)["cards"]
+
+    assert [(card["link"], card["value"]) for card in cards.values()] == [
+        (5, '"y"'),
+        (2, '"x"'),
+        (3, '"y"'),
+    ]
+
+
+def test_a_new_page_gets_the_newest_link_of_an_idle_cluster(
+    harness: LiveHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("multipaxos.instruments.lab.live.cluster.TOLD_MAX", 10)
+    harness.write(
+        *(decision(number / 10, "A", number, link_of("SET", "x")) for number in range(20))
+    )
+    harness.write(*(event(4.0, kind="resumed") for _ in range(100)))
+
+    events = harness.live.events_since(0)["events"]
+
+    assert 19 in [entry.get("instance") for entry in events]
+
+
 # -- faults ----------------------------------------------------------------------------------------
 
 
@@ -314,6 +357,7 @@ def test_a_time_range_begins_with_the_state_before_it(harness: LiveHarness) -> N
         ("B", "stopped"),
     ]
     assert {entry["time"] for entry in run["events"]} == {10.5}
+    assert run["preamble"] == 5
 
 
 def test_a_time_range_knows_the_members_however_long_ago_they_changed(harness: LiveHarness) -> None:

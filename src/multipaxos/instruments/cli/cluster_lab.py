@@ -18,6 +18,7 @@ from multipaxos.configuration.config import Config, ConfigError
 from multipaxos.instruments.cli.cluster_children import ChildServers
 from multipaxos.instruments.cli.lab_launcher import open_lab
 from multipaxos.instruments.cli.server_harness import handle_termination_signals
+from multipaxos.instruments.lab.exercises import check_in_sandbox
 from multipaxos.instruments.lab.live import LiveCluster
 from multipaxos.instruments.lab.live.stream import EventStream, TraceTail
 from multipaxos.instruments.lab.service import LabService
@@ -50,7 +51,8 @@ def run_with_lab(
         tails = [TraceTail(path) for path in children.trace_paths.values()]
         live = LiveCluster(tuple(config.servers), EventStream(tails, clock=boot_seconds), children)
         notice = "The page can make the servers drop, delay and block messages on purpose."
-        reactor = open_lab(LabService(live=live), port, opens_browser=opens_browser, notice=notice)
+        service = LabService(live=live, check_solution=check_in_sandbox)
+        reactor = open_lab(service, port, opens_browser=opens_browser, notice=notice)
         handle_termination_signals(lambda *_: reactor.callFromThread(_stop, reactor))
         LoopingCall(children.report_exits).start(POLL_SECONDS)
         reactor.run(installSignalHandlers=False)

@@ -12,6 +12,7 @@ is no such event.
 - ``clients``: their names
 - ``manual``: whether messages wait at its end to be delivered by hand
 - ``events``: the trace, its header first
+- ``preamble``: how many of the first events restate what happened before a ``live`` run; else 0
 - ``said``: one sentence for each event
 - ``values``: for each event its link, state, result or change of members, in brief, or ``null``
 - ``why``: for each event the name of the protocol rule behind it and a paragraph, or ``null``
@@ -61,7 +62,7 @@ from multipaxos.trace.descriptions.values import (
 )
 from multipaxos.trace.file import plain_event
 
-FORMAT_VERSION = 2
+FORMAT_VERSION = 3
 """The format's version. Increase it with every change that affects the page."""
 
 RunJson: TypeAlias = dict[str, Any]
@@ -121,6 +122,7 @@ def trace_to_json(
         "clients": list(dict.fromkeys(clients)),
         "manual": False,
         "events": [plain_event(event) for event in extend_restarted_leases(events)],
+        "preamble": 0,
         "values": [_describe_event_value(event) for event in events],
         "marks": [],
         "judged": list(checked_invariants),

@@ -1,7 +1,7 @@
 """
 Lets the browser UI show a running cluster of real processes, and inject faults into it.
 
-Read the module ``stream``, which follows the servers' trace files, and then ``cluster``.
+Read the module ``stream``, which follows the servers' trace files, then ``cards`` and ``cluster``.
 """
 
 from multipaxos.instruments.lab.live.cluster import LiveCluster, Processes

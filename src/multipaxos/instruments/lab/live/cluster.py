@@ -2,12 +2,13 @@
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import asdict, replace
 from threading import Lock
 from typing import Any, NamedTuple, Protocol
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.diagram.trace_merge import infer_choices_if_absent
+from multipaxos.instruments.lab.live.cards import DECISION_KINDS, Card
 from multipaxos.instruments.lab.live.stream import EventStream
 from multipaxos.instruments.lab.run_json import RunJson, trace_to_json
 from multipaxos.runtime.peers.faults import NetworkFaults, faults_from_json
@@ -75,15 +76,18 @@ class LiveCluster:
         """The network faults that are being injected."""
         self._stream = stream
         self._processes = processes
+        self._cards = {uid: Card() for uid in uids}
+        self._newest_decision_index = 0
+        """The number of the last event in which a server learned a link."""
         self._lock = Lock()
 
     def events_since(self, number: int) -> Mapping[str, Any]:
         """Return the events from *number* on that are still kept, and the servers' status."""
         with self._lock:
             stream = self._stream
-            stream.poll()
-            # A newly opened page starts with the newest events.
-            requested = number or max(0, stream.total_count - TOLD_MAX)
+            self._poll()
+            # A newly opened page starts with the events around the newest link.
+            requested = number or self._newest_decision_index - TOLD_MAX // 2
             first = min(max(requested, stream.oldest_index), stream.total_count)
             events = stream.between(first, first + TOLD_MAX)
             return {
@@ -92,6 +96,7 @@ class LiveCluster:
                 "said": [event_sentence(event, self.uids) for event in events],
                 "next": first + len(events),
                 "servers": {uid: self._processes.state(uid) for uid in self.uids},
+                "cards": {uid: asdict(card) for uid, card in self._cards.items()},
                 "faults": self.faults.to_dict(),
             }
 
@@ -116,7 +121,7 @@ class LiveCluster:
     def freeze(self, since: int, until: int) -> RunJson:
         """Return the events from *since* to *until* as an explained trace. Raises ValueError."""
         with self._lock:
-            self._stream.poll()
+            self._poll()
             events = self._stream.between(since, until)
             earlier_events = self._stream.between(0, since)
             header = self._stream.header
@@ -134,7 +139,17 @@ class LiveCluster:
         ]
         # No real server records the moment when a value is chosen, so infer it from the votes.
         merged = list(infer_choices_if_absent([*preamble, *excerpt]))
-        return trace_to_json(merged, title=title, source="live")
+        return trace_to_json(merged, title=title, source="live") | {"preamble": len(preamble)}
+
+    def _poll(self) -> None:
+        first_index = self._stream.total_count
+        for index, event in enumerate(self._stream.poll(), start=first_index):
+            card = self._cards.get(event.server)
+            if card is None:
+                continue
+            card.update(event)
+            if event.kind in DECISION_KINDS:
+                self._newest_decision_index = index
 
     def _validate_server(self, server: str) -> str:
         if server not in self.uids:

@@ -76,15 +76,16 @@ class EventStream:
         event = TraceEvent(seconds=self._clock(), server=server, kind=kind, fields=fields)
         self._reorder_buffer.append(event)
 
-    def poll(self) -> None:
-        """Read new events from the files."""
+    def poll(self) -> list[TraceEvent]:
+        """Read the files, and return the events that have been added to the stream."""
         for tail in self._tails:
             self._reorder_buffer += tail.new_events()
         # The sort is stable, so a server's events with equal timestamps keep their order.
         self._reorder_buffer.sort(key=attrgetter("seconds"))
         cutoff = self._clock() - REORDER_WINDOW_SECONDS
         count = sum(event.seconds <= cutoff for event in self._reorder_buffer)
-        for event in self._reorder_buffer[:count]:
+        added = self._reorder_buffer[:count]
+        for event in added:
             if event.kind == "trace":  # The header line of a trace file.
                 self.header = event
             if len(self._retained) == KEPT_MAX and self._retained[0].kind == "members":
@@ -92,6 +93,7 @@ class EventStream:
             self._retained.append(event)
         self.total_count += count
         del self._reorder_buffer[:count]
+        return added
 
     @property
     def oldest_index(self) -> int:

@@ -135,6 +135,10 @@ function labStart() {
   const opened = labOpen(store, actions, api, read() ?? LAB_NOTHING_ASKED);
   const tabs = opened.then(() => labTabs(api));
   opened.then(() => labPanel(actions, api, tabs));
+  // A link to the address that is already shown causes no "hashchange".
+  domPart("pages").addEventListener("click", ({ target }) => {
+    if (target.href === location.href) labPanel(actions, api, tabs);
+  });
   addEventListener("hashchange", () => {
     const asked = read();
     if (asked === null) return;

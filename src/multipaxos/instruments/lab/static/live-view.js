@@ -16,7 +16,8 @@ const LIVE_STORY = "The picture shows another run, not this cluster, until “fo
 const LIVE_ACTIONS = [["kill", "kill -9"], ["restart", "start"], ["pause", "pause"], ["resume", "go on"]];
 const LIVE_POSSIBLE = { up: ["kill", "pause"], paused: ["kill", "resume"], down: ["restart"] };
 const LIVE_UNLISTED = new Set(["trace", "timer set", "timer fired", "timer cancelled", "saved", "answered"]);
-const LIVE_BACKGROUND = new Set([...LIVE_UNLISTED, "sent", "delivered", "dropped"]); // an idle cluster has these too
+const LIVE_BACKGROUND = new Set([...LIVE_UNLISTED, "sent", "delivered", "dropped", "lease began", "foreign lease"]); // an idle cluster has these too
+const LIVE_DECISIONS = new Set(["resolved", "learned"]);
 const LIVE_TONES = {
   refused: "bad", dropped: "bad", crashed: "bad", halted: "bad", "round lost": "bad", paused: "warn", resumed: "warn", wires: "warn",
   resolved: "good", learned: "good", chosen: "good", "caught up": "good", "lease began": "lease", "lease ended": "lease", "foreign lease": "lease",
@@ -28,7 +29,7 @@ export function createLiveView(element, store, actions) {
   const start = async () => {
     if (!(await api.ask("catalogue")).live) return;
     const live = new LivePanel(element, store, actions, await api.ask("live", { since: 0 }));
-    actions.setPanel("live");
+    if (!shareLinkRead()?.panel) actions.setPanel("live");
     live.look();
     setInterval(() => live.look(), LIVE_LOOK_MILLISECONDS);
   };
@@ -96,12 +97,11 @@ class LivePanel {
   }
 
   /** Draw what the cluster has told. */
-  take({ first, next, events, said, servers, faults }) {
+  take({ first, next, events, said, servers, cards, faults }) {
     const news = events.map((event, place) => ({ number: first + place, event, said: said[place] }));
     this.next = next;
     this.events = [...this.events, ...news].slice(-20 * LIVE_LINES_MAX);
-    const known = liveKnown(this.events);
-    Object.entries(servers).forEach(([name, state], place) => liveShowCard(this.cards[place], state, known.get(name)));
+    Object.entries(servers).forEach(([name, state], place) => liveShowCard(this.cards[place], state, cards[name]));
     this.network.show(faults);
     this.story.hidden = this.store.state.run?.payload.source === "live";
     const listed = news.filter(({ event }) => !LIVE_UNLISTED.has(event.kind));
@@ -109,9 +109,9 @@ class LivePanel {
     while (this.lines.childElementCount > LIVE_LINES_MAX) this.lines.lastElementChild.remove();
   }
 
-  /** Ask for the *seconds* up to the event *last* as a run. */
-  stretch(seconds, last = this.events.at(-1)) {
-    const first = this.events.find(({ event }) => event.time >= last.event.time - seconds);
+  /** Ask for a run that ends with the event *last*, and begins *seconds* before the event *anchor*. */
+  stretch(seconds, last = this.events.at(-1), anchor = last) {
+    const first = this.events.find(({ event }) => event.time >= anchor.event.time - seconds);
     return this.actions.api.ask("live/freeze", { since: first?.number ?? 0, until: last ? last.number + 1 : this.next });
   }
 
@@ -130,7 +130,9 @@ class LivePanel {
     if (activity === undefined && this.followed !== null) return;
     const last = this.events.findLast(({ event }) => !activity || event.time <= activity.event.time + LIVE_SETTLE_SECONDS);
     if (last === undefined || last.number === this.followed) return;
-    const run = await this.stretch(LIVE_FOLLOW_SECONDS, last);
+    // The first picture reaches back to the newest link, whatever has happened since.
+    const decision = this.followed === null ? this.events.findLast(({ event }) => LIVE_DECISIONS.has(event.kind)) : undefined;
+    const run = await this.stretch(LIVE_FOLLOW_SECONDS, last, decision);
     if (!this.follows.checked) return;
     Object.assign(this, { followed: last.number, shown: run });
     const known = this.store.state.branches.findIndex((branch) => branch.name === LIVE_BRANCH);
@@ -159,6 +161,7 @@ function liveCard(name, send) {
   const button = ([action, words]) => controlButton(words, () => send({ action, server: name }), { "data-action": action });
   return domNode("section", { class: "live-card box", "data-server": name, "aria-label": `Server ${name}` },
     domNode("div", { class: "bar is-spread" }, domNode("h3", { text: domCut(name, 24) }), domNode("span", { "data-live": "state" })),
+    domNode("p", { class: "live-held one-line", "data-live": "held" }),
     domNode("p", { class: "dim", "data-live": "about" }),
     domNode("div", { class: "bar" }, ...LIVE_ACTIONS.map(button)));
 }
@@ -167,24 +170,14 @@ function liveShowCard(card, state, about) {
   card.dataset.state = state;
   domSay(card.querySelector("[data-live=state]"), state);
   domSay(card.querySelector("[data-live=about]"), liveAbout(about, state));
+  const held = card.querySelector("[data-live=held]");
+  domSay(held, about.value);
+  if (held.title !== about.value) held.title = about.value;
   for (const button of card.querySelectorAll("button")) button.disabled = !LIVE_POSSIBLE[state].includes(button.dataset.action);
-}
-
-/** Each server's link, and whether it thinks it is master, according to the latest events. */
-function liveKnown(events) {
-  const known = new Map();
-  for (const { event } of events) {
-    const about = known.get(event.server) ?? known.set(event.server, {}).get(event.server);
-    if (event.kind === "lease began") about.master = true;
-    else if (event.kind === "lease ended" || event.kind === "started" || event.kind === "crashed") about.master = false;
-    if (event.kind === "saved") about.link = event.instance;
-    else if (event.kind === "resolved" || event.kind === "learned") about.link = event.instance + 1;
-  }
-  return known;
 }
 
 function liveAbout(about, state) {
   if (state === "down") return "its disk stays";
-  const link = about?.link === undefined ? "" : `at link ${about.link}`;
-  return about?.master ? `${link}, trusts its lease` : link;
+  const link = about.link === null ? "" : `at link ${about.link}`;
+  return about.is_master ? `${link}, trusts its lease` : link;
 }

@@ -106,6 +106,8 @@ export function spacetimeVisible(payload, filter, { steps, messagesAt }) {
   const changes = spacetimeChangesOf(payload);
   payload.events.forEach((event, index) => {
     if (event.kind === "timer fired" || event.kind === "trace") return;
+    // A crash or a pause from before the run shows only in its column. A partition needs its words.
+    if (index < payload.preamble && event.kind !== "wires") return;
     if (event.kind === "duplicated" && SPACETIME_QUIET_MESSAGES.has(event.message?.type))
       events[index] = filter.routine ? 1 : 0;
     else if (event.kind === "members" && !changes.has(index)) return;
