@@ -130,6 +130,8 @@ def test_a_crash_from_before_the_picture_is_not_drawn(cluster_page: Page) -> Non
         cluster_page.wait(lambda: len(cluster_page.find_all("[data-branch]")) > runs, "a new run")
         cluster_page.press_on_page(cluster_page.keys.HOME)
         cluster_page.wait_for_render()
+        if cluster_page.run_js(HAS_DECISION_JS):
+            return False  # The crash may be further down than the diagram has been drawn.
         is_down = bool(cluster_page.find_all("#spacetime .st-column.is-down"))
         return is_down and "crash" not in cluster_page.text("#spacetime")
 
