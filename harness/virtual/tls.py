@@ -24,9 +24,10 @@ class TlsClient:
         *,
         host: str = "localhost",
         session: ssl.SSLSession | None = None,
+        transport: Any = None,
     ) -> None:
         """Connect to *port*, resuming *session* if given. :meth:`exchange` does the handshake."""
-        self.transport = FakeTransport()
+        self.transport: FakeTransport = transport or FakeTransport()
         self._clock = clock
         self._has_received_eof = False
         self._server: Any = port.buildProtocol(None)
