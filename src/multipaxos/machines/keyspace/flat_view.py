@@ -23,7 +23,6 @@ from multipaxos.machines.keyspace.databases import (
     DATABASE_PREFIX_LENGTH,
     DATABASE_PREFIXES,
     database_entries,
-    database_numbers,
     other_databases,
     split_qualified_key,
     with_databases,
@@ -84,9 +83,10 @@ def changed_pages(
 
 
 def _split_databases(state: Entries) -> dict[int, Entries]:
-    databases = {number: database_entries(state, number) for number in database_numbers(state)}
-    if len(databases) > 1:
-        databases[0] = state.set(OTHER_DATABASES_KEY, _DATABASES_PLACEHOLDER)
+    others = other_databases(state)
+    databases = {0: state.set(OTHER_DATABASES_KEY, _DATABASES_PLACEHOLDER) if others else state}
+    for number in sorted(map(int, others)):
+        databases[number] = others[str(number)]
     return databases
 
 
