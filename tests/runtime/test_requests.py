@@ -13,6 +13,7 @@ from twisted.internet.task import Clock
 from multipaxos.chain.links import Chosen, DurableState, Outcome, RequestID
 from multipaxos.composition import NON_TEXTBOOK_GROUP
 from multipaxos.front_end.requests.ids import new_client_id
+from multipaxos.front_end.requests.interface import ClientKind
 from multipaxos.loop import worker_thread
 from multipaxos.machines.keyspace.cost import CostMeter
 from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
@@ -395,3 +396,27 @@ def test_a_queued_request_is_checked_against_the_state_at_its_admission() -> Non
     reactor.advance(0)
 
     assert [type(outcome) for outcome in outcomes] == [Chosen, Chosen]
+
+
+@pytest.mark.parametrize("kind", ClientKind)
+def test_only_a_stores_lone_request_is_proposed_at_once(kind: ClientKind) -> None:
+    requests, reactor = start_server()
+    outcomes: list[Outcome] = []
+
+    requests.submit(RequestID("ann", 1), ("SET", "k", "v"), outcomes.append, client_kind=kind)
+
+    assert bool(outcomes) == (kind is ClientKind.STORE)
+    reactor.advance(0)
+    assert len(outcomes) == 1
+
+
+def test_a_stores_request_joins_the_batch_if_another_request_waits() -> None:
+    requests, reactor = start_server()
+    outcomes: list[Outcome] = []
+
+    for client, kind in (("ann", ClientKind.REDIS_CLIENT), ("bob", ClientKind.STORE)):
+        requests.submit(RequestID(client, 1), ("SET", "k", "v"), outcomes.append, client_kind=kind)
+
+    assert not outcomes
+    reactor.advance(0)
+    assert len(outcomes) == 2
