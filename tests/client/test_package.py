@@ -62,6 +62,7 @@ def test_a_client_does_not_load_the_servers_code() -> None:
 def test_a_client_knows_the_kinds_of_the_declared_commands() -> None:
     """The client has its own copy of these lists, so a new command must be added there too."""
     assert command_kinds.KEYSPACE_SCANS == keyed_machine.SCANNING_COMMANDS
+    assert all(keyed_machine.COMMANDS[name].is_read for name in command_kinds.PLAIN_READS)
     assert (
         command_kinds.SLOW_OR_RETURNING_OLD_VALUE
         == keyed_machine.EXPENSIVE_COMMANDS | keyed_machine.POP_LIKE_COMMANDS

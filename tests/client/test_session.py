@@ -6,6 +6,7 @@ number, link, *command]``, where the link is the earliest that can contain the r
 """
 
 import json
+from math import inf
 
 import pytest
 from tests.client.fake_cluster import (
@@ -476,6 +477,42 @@ def test_a_hung_idle_connection_is_detected_before_sending(harness: Harness) -> 
     harness.execute("SET", "y")
 
     assert len(harness.cluster.servers[A].received_proposals()) == 1
+    assert len(harness.cluster.servers[B].received_proposals()) == 1
+
+
+def test_a_read_on_an_idle_connection_needs_no_hello(harness: Harness) -> None:
+    """Its reply has the newest link too, so the next write needs no HELLO either."""
+    harness.execute("SET", "x")
+    for _ in range(3):
+        harness.cluster.run_as_other_client("SET", "y")
+    harness.session.servers.next_discovery_at = inf
+    received = harness.cluster.servers[A].received
+    received.clear()
+    harness.clock.advance_to(harness.clock.time + IDLE_SECONDS_MAX + 0.1)
+
+    assert harness.execute("GET") == Chosen(link=5, result="y")
+    assert harness.execute("SET", "z") == Chosen(link=6, result=True)
+    assert [request[1] for request in received] == ["PROPOSE", "PROPOSE"]
+    assert harness.proposals()[-1][2] == "6"
+
+
+@pytest.mark.parametrize("is_discovery_due", [False, True])
+@pytest.mark.parametrize("fault", ["hangs", "has closed", "resets"])
+def test_a_read_on_a_dead_idle_connection_is_answered_by_another_server(
+    harness: Harness, fault: str, *, is_discovery_due: bool
+) -> None:
+    harness.execute("SET", "x")
+    harness.clock.advance_to(harness.clock.time + IDLE_SECONDS_MAX + 0.1)
+    if not is_discovery_due:
+        harness.session.servers.next_discovery_at = inf
+    dead = harness.cluster.servers[A]
+    dead.is_hung = fault == "hangs"
+    if fault == "has closed":
+        dead.is_down = harness.backend.connection.is_closed = True
+    if fault == "resets":
+        dead.scripted_replies.append(DROP_REQUEST)
+
+    assert harness.execute("GET") == Chosen(link=2, result="x")
     assert len(harness.cluster.servers[B].received_proposals()) == 1
 
 
