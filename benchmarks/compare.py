@@ -157,15 +157,14 @@ def main(
 
 
 def headline_of(rows: Sequence[Sequence[str]]) -> str:
-    """Return the README's sentence, from the first column; nothing if a load was left out."""
+    """Return the README's sentence, from the first column; nothing if its load was left out."""
     ratios = {title.partition(":")[0]: cell.rpartition("(")[2][:-1] for title, cell, *_ in rows}
-    lone = ratios.get("1 client writes")
     many = ratios.get("256 clients write")
-    if not (lone and many):
+    if not many:
         return ""
     return (
-        f"Beside etcd on one machine, both without TLS, a lone write takes {lone} times as long, "
-        f"and 256 clients make {many} times as many writes."
+        f"On one machine and without TLS, 256 clients make {many} times as many writes "
+        "as with etcd."
     )
 
 

@@ -102,7 +102,7 @@ def deploy_ours(application: str, folder: Path, hosts: Sequence[Host]) -> Iterat
     peers = [host.address for host in hosts[:SERVERS]]
     secret = secrets.token_hex()
     with ExitStack() as stack:
-        stack.callback(_kill_background_processes, folder)
+        stack.callback(kill_background_processes, folder)
         processes = stack.enter_context(Processes(folder))
         workers = []
         # In groups, because many replicas that start at once would starve each other.
@@ -170,7 +170,8 @@ def _background_processes(folder: Path) -> dict[int, list[str]]:
     }
 
 
-def _kill_background_processes(folder: Path) -> None:
+def kill_background_processes(folder: Path) -> None:
+    """Kill the servers and proxies that ``join`` has started for the replicas in *folder*."""
     for pid in _background_processes(folder):
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)

@@ -42,7 +42,7 @@ from multipaxos import AsyncValue, ReplicatedDict, connect_async, join_async, re
 from multipaxos.instruments.cli.server_harness import free_ports
 from multipaxos.recipes import AsyncLock
 
-CALLERS = (1, 32)
+CALLERS = 32
 LOADS = ("write", "read", "lock and unlock", "read, change and write")
 VALUE = "x" * 64
 IMPORTS = {
@@ -224,25 +224,24 @@ async def rate(calls: Sequence[Callable[[], Any]], seconds: float, *, is_blockin
 
 
 async def measure(directory: Path, seconds: float, runs: int) -> list[list[str]]:
-    """Return a row for each load and number of callers. The systems take turns."""
+    """Return a row for each load. The systems take turns."""
     async with AsyncExitStack() as stack:
         callers = {}
         for position, (name, open_system) in enumerate(SYSTEMS.items()):
             system_directory = directory / str(position)
             system_directory.mkdir()
-            callers[name] = [*map(await open_system(system_directory, stack), range(max(CALLERS)))]
+            callers[name] = [*map(await open_system(system_directory, stack), range(CALLERS))]
         rows = []
         for index, load in enumerate(LOADS):
-            for count in CALLERS:
-                rates: dict[str, list[float]] = {name: [] for name in SYSTEMS}
-                for name in [*SYSTEMS] * (1 + runs):  # The first round warms Java up.
-                    calls = [caller[index] for caller in callers[name][:count]]
-                    rates[name] += [await rate(calls, seconds, is_blocking=name == ZooKeeper.name)]
-                medians = {name: median(samples[1:]) for name, samples in rates.items()}
-                cells = [
-                    f"{value:,.0f} ({value / medians[Etcd.name]:.2f})" for value in medians.values()
-                ]
-                rows.append([load, str(count), *cells])
+            rates: dict[str, list[float]] = {name: [] for name in SYSTEMS}
+            for name in [*SYSTEMS] * (1 + runs):  # The first round warms Java up.
+                calls = [caller[index] for caller in callers[name]]
+                rates[name] += [await rate(calls, seconds, is_blocking=name == ZooKeeper.name)]
+            medians = {name: median(samples[1:]) for name, samples in rates.items()}
+            cells = [
+                f"{value:,.0f} ({value / medians[Etcd.name]:.2f})" for value in medians.values()
+            ]
+            rows.append([load, *cells])
         return rows
 
 
@@ -278,7 +277,7 @@ def main(seconds: float, runs: int, *, rewrites: bool) -> None:
     with scratch_directory() as directory:
         rows = asyncio.run(measure(directory, seconds, runs))
     versions |= {system.name: system.version() for system in (Etcd, ZooKeeper)}
-    table = report.table(("calls a second (ratio to etcd)", "callers", *SYSTEMS), rows)
+    table = report.table((f"calls a second, {CALLERS} callers (ratio to etcd)", *SYSTEMS), rows)
     method = f"{report.describe_environment(versions)}\n{report.describe_runs(runs, seconds)}"
     report.publish("python", [table, imports, method], rewrites=rewrites)
 

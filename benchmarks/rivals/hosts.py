@@ -6,10 +6,13 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.rivals.network import run_network_command
+from benchmarks.rivals.network import DEVICE, run_network_command, running_relay
 
 SUBNET = "198.51.100"
 BRIDGE = "bridge0"
+BRIDGE_ADDRESS = f"{SUBNET}.254"
+ROUTER_SETTINGS = {"ip_forward": "1", "conf/all/rp_filter": "0", "conf/default/rp_filter": "0"}
+"""They let this network namespace forward the packets that come back from the relay."""
 SENT_BYTES_COLUMN = 8
 """Of an interface's line in /proc/net/dev."""
 
@@ -34,9 +37,25 @@ class Host(NamedTuple):
 def bridged_hosts(count: int) -> Iterator[list[Host]]:
     """Yield *count* hosts, which this process can reach. Call enter_network_namespace first."""
     run_network_command(f"ip link add {BRIDGE} up type bridge")
-    run_network_command(f"ip address add {SUBNET}.254/24 dev {BRIDGE}")
+    run_network_command(f"ip address add {BRIDGE_ADDRESS}/24 dev {BRIDGE}")
     with ExitStack() as stack:
         yield [stack.enter_context(_host(number)) for number in range(1, count + 1)]
+
+
+@contextmanager
+def added_distance(hosts: Sequence[Host], round_trip_seconds: float) -> Iterator[None]:
+    """Add *round_trip_seconds* between the bridged *hosts*, by routing them through the relay."""
+    for setting, value in ROUTER_SETTINGS.items():
+        Path("/proc/sys/net/ipv4", setting).write_text(value, encoding="ascii")
+    with running_relay("forward", one_way_seconds=round_trip_seconds / 2):
+        run_network_command(f"ip link set {DEVICE} up")
+        run_network_command(f"ip route add default dev {DEVICE} table 1")
+        run_network_command(f"ip rule add iif {BRIDGE} table 1")
+        for host in hosts:
+            for other in set(hosts) - {host}:
+                route = f"route add {other.address} via {BRIDGE_ADDRESS}"
+                run_network_command(" ".join(host.command(["ip", route])))
+        yield
 
 
 @contextmanager
