@@ -1,4 +1,4 @@
-"""A TLS connection writes to its socket at once, and leaves the rest to Twisted's buffer."""
+"""A TLS connection writes short replies to its socket at once, and buffers long ones."""
 
 import ast
 import inspect
@@ -68,6 +68,17 @@ def test_a_reply_is_sent_without_a_turn_of_the_event_loop(authority: Certificate
     assert socket.sent
     assert not socket.loop.writers
     assert client.exchange() == b"$1\r\nx\r\n"
+
+
+def test_the_records_of_a_long_reply_are_sent_together(authority: CertificateAuthority) -> None:
+    port, client, socket = connect(authority)
+    client.exchange(request("GET"))
+
+    port.service.answer(Chosen(link=1, result="x" * 50_000))
+    assert not socket.sent
+    socket.on_writable()
+
+    assert client.exchange() == b"$50000\r\n" + b"x" * 50_000 + b"\r\n"
 
 
 def test_a_full_socket_pauses_serving_and_loses_no_byte(
