@@ -420,3 +420,19 @@ def test_a_stores_request_joins_the_batch_if_another_request_waits() -> None:
     assert not outcomes
     reactor.advance(0)
     assert len(outcomes) == 2
+
+
+def test_a_stores_request_waits_for_others_if_the_previous_request_had_company() -> None:
+    requests, reactor = start_server()
+    outcomes: list[Outcome] = []
+    submit = partial(requests.submit, command=("SET", "k", "v"), on_outcome=outcomes.append)
+    submit(RequestID("ann", 1))
+    submit(RequestID("bob", 1))
+    reactor.advance(0)
+    outcomes.clear()
+
+    submit(RequestID("ann", 2), client_kind=ClientKind.STORE)
+
+    assert not outcomes
+    reactor.advance(0)
+    assert len(outcomes) == 1
