@@ -516,6 +516,18 @@ def test_a_read_on_a_dead_idle_connection_is_answered_by_another_server(
     assert len(harness.cluster.servers[B].received_proposals()) == 1
 
 
+def test_a_read_that_finds_all_servers_hung_after_a_rest_finds_them_unreachable(
+    harness: Harness,
+) -> None:
+    harness.execute("SET", "x")
+    harness.clock.advance_to(harness.clock.time + IDLE_SECONDS_MAX + 0.1)
+    for server in harness.cluster.servers.values():
+        server.is_hung = True
+
+    with pytest.raises(NotReachableError):
+        harness.execute("GET")
+
+
 def test_server_that_closed_the_connection_is_connected_again(harness: Harness) -> None:
     harness.execute("SET", "x")
     harness.backend.connection.is_closed = True

@@ -73,9 +73,11 @@ class RequestState:
         else:
             self.mismatched_endpoints.discard(server)
 
-    def record_unanswered(self, server: Endpoint, reason: str) -> None:
+    def record_unanswered(
+        self, server: Endpoint, reason: str, *, may_take_effect: bool = True
+    ) -> None:
         """Record that *server* was sent the request, but did not say whether it took effect."""
-        self.may_take_effect = True
+        self.may_take_effect |= may_take_effect
         self._reasons[server] = reason
 
     def handle_reply(
