@@ -1,7 +1,12 @@
 """
 Our servers beside etcd's, near each other and far apart: ``python benchmarks/compare.py``.
 
-The systems take turns under each load, so both meet whatever else the machine is doing.
+The systems take turns under each load, so both meet whatever else the machine is doing. There are
+1,000 keys, with values of 64 bytes, and nobody writes while reads are measured. etcd's clients are
+goroutines that share four connections, which is about twice as fast as a connection for each.
+
+It needs ``apt install etcd-server golang-go golang-etcd-server-dev``. A distance also needs
+/dev/net/tun, ``unshare``, ``ip``, and either root or unprivileged user namespaces.
 """
 
 import sys

@@ -3,6 +3,12 @@ What data and idleness cost, beside etcd and Redis: ``python benchmarks/costs.py
 
 Each server has its own network namespace, whose interface counts its traffic. Our servers are
 started by join, each beside four workers of an application. etcd and Redis have no clients.
+
+Memory is read again six seconds after the last write. Our server keeps its recent commands, which
+take up to about 80 MiB if each has an emoji. etcd's figure includes its mapped file, and its keys
+have no expiry. Redis' figure omits the child that rewrites its log.
+
+It needs etcd, redis-server, ``nsenter``, 8 GB of memory, and what compare.py needs for a distance.
 """
 
 import base64

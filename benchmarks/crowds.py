@@ -1,8 +1,8 @@
 """
 Many processes that want the same thing, beside etcd: ``python benchmarks/crowds.py``.
 
-It needs ``pip install aetcd``. The processes share one lock, add to one number, or all start the
-same schedules.
+The processes share one lock, add to one number, or all start the same schedules. It needs etcd, and
+``pip install aetcd``.
 """
 
 import asyncio

@@ -1,7 +1,9 @@
 """
 How long writes stall when the leader is killed, beside etcd: ``python benchmarks/failover.py``.
 
-Our clients count, and the program fails if a count was lost or applied twice.
+Our clients count, and the program fails if a count was lost or applied twice. If etcd needs about
+five seconds, that is the timeout of its clients, and not its election. It needs what compare.py
+needs.
 """
 
 import sys

@@ -2,7 +2,10 @@
 The jobs a second of real queues, beside one Redis: ``python benchmarks/job_rates.py``.
 
 Each queue has its default settings, two workers and one sender; BullMQ also runs with many senders.
-Its URL leads to one Redis that syncs each write, to our proxy, or to multipaxos valkey.
+Its URL leads to one Redis that syncs each write, to our proxy, or to multipaxos valkey. The time
+runs from the first job that is sent to the last one that has run.
+
+It needs redis-server, valkey-server and npm, and installs the queues into build/applications.
 """
 
 import socket

@@ -5,7 +5,8 @@ A Python process calls each system as a web worker does. It runs on a host that 
 master, nor etcd's leader, nor Redis. The systems take turns in short bursts, so all of them meet
 whatever else the machine is doing.
 
-It needs ``pip install aetcd``, etcd, and Redis 7.4 or newer.
+It needs ``pip install aetcd``, etcd, Redis 7.4 or newer, ``nsenter``, and what compare.py needs for
+a distance.
 """
 
 import json

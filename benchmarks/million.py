@@ -2,21 +2,16 @@
 What a million keys cost in time and memory: ``python benchmarks/million.py``.
 
 One client loads them into three servers. Then a follower is killed and started again, first with
-its disk and then without. With ``--own``, the servers run a state machine such as users write.
+its disk and then without.
 """
 
 import json
-import os
 import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import ClassVar
 
 import click
-from typing_extensions import override
-
-from multipaxos.machines.maps import Map
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
@@ -29,7 +24,6 @@ from multipaxos.instruments.bench.admin_client import AdminClient, find_lease_ho
 from multipaxos.instruments.bench.host import read_process_usage
 from multipaxos.instruments.bench.plan import Endpoint
 from multipaxos.instruments.cli.server_harness import LocalCluster, loopback_servers, wait_until
-from multipaxos.machines.state_machine import Command, CommandForm, Result, State, StateMachine
 
 OPTIONS = ("--elect-master", "--quiet")
 VALUE = b"x" * 100
@@ -37,31 +31,10 @@ KEYS_PER_COMMAND = 1000
 SINGLE_WRITES = 500
 
 
-class Own(StateMachine):
-    """A user-defined key-value state machine, with only the command that is measured."""
-
-    kind = "own"
-    is_keyed = True
-    forms: ClassVar = {
-        "MSET": CommandForm(
-            usage="MSET key value ...", arguments_max=None, first_key=0, last_key=-1, key_step=2
-        )
-    }
-
-    @override
-    def initial(self) -> State:
-        return Map()
-
-    @override
-    def apply(self, state: State, command: Command) -> tuple[State, Result]:
-        return state.update(zip(command[1::2], command[2::2], strict=True)), True
-
-
 class Cluster(LocalCluster):
     """Three servers, which may take long to start."""
 
     wait_seconds_max = 300.0
-    server_options: tuple[str, ...] = OPTIONS
 
     def master(self) -> Endpoint:
         """Wait for a master, and return its client address."""
@@ -104,7 +77,7 @@ class Cluster(LocalCluster):
                 file.unlink()
         newest = _link_at(master)
         began = time.monotonic()
-        self.launch([uid], self.server_options)
+        self.launch([uid], OPTIONS)
         endpoint = self.endpoints[uid]
         if not wait_until(lambda: _link_at(endpoint) >= newest, seconds=self.wait_seconds_max):
             raise BenchmarkError(f"Server {uid} did not catch up.")
@@ -128,22 +101,15 @@ def rows(cluster: Cluster, count: int) -> Iterator[tuple[str, str]]:
 
 @click.command(help=__doc__)
 @click.option("--keys", default=1_000_000, type=click.IntRange(min=1), show_default=True)
-@click.option("--own", is_flag=True, help="Use a state machine of one's own.")
 @report.table_option
-def main(keys: int, *, own: bool, rewrites: bool) -> None:
+def main(keys: int, *, rewrites: bool) -> None:
     """Measure once."""
     config = Config(cluster="million", servers=loopback_servers("ABC"))
     with scratch_directory() as directory, Cluster(directory, config) as cluster:
-        if own:
-            os.environ["PYTHONPATH"] = str(Path(__file__).parents[1])
-            cluster.server_options += ("--state-machine", "benchmarks.million:Own")
-        cluster.launch(config.servers, cluster.server_options)
+        cluster.launch(config.servers, OPTIONS)
         table = report.table((f"{keys:,} keys", "result"), rows(cluster, keys))
     machine = report.describe_environment({MultipaxosSystem.name: MultipaxosSystem.version()})
-    if own:
-        report.publish("own", [table, machine], rewrites=rewrites)
-    else:
-        report.publish("size", [table, machine], rewrites=rewrites)
+    report.publish("size", [table, machine], rewrites=rewrites)
 
 
 if __name__ == "__main__":

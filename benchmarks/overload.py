@@ -4,7 +4,13 @@ What an overloaded cluster still gets done, beside etcd: ``python benchmarks/ove
 In the first table, the servers share one thin link. Writes begin on schedule, whether or not
 earlier ones have ended. After the overload, half of the capacity is offered. In the second table,
 the disks are slow, and each caller writes again when it has an answer. A write fails after five
-seconds. It needs ``tc``, a C compiler, and ``pip install aetcd redis``.
+seconds.
+
+On the thin link, a follower that falls behind may stay behind until the overload ends. Each packet
+that the other follower loses then delays all writes, which is why single runs differ so much.
+
+It needs etcd, ``tc``, a C compiler, ``pip install aetcd redis``, and what compare.py needs for a
+distance.
 """
 
 import asyncio

@@ -1,8 +1,10 @@
 """
 What a Python program gets from us, etcd and ZooKeeper: ``python benchmarks/python_clients.py``.
 
-It needs ``pip install aetcd kazoo``. Each caller has keys of its own, and talks to the leader. The
-callers are asyncio tasks, or threads for kazoo. ZooKeeper's reads are not linearizable.
+Each caller has keys of its own, and talks to the leader. The callers are asyncio tasks, or threads
+for kazoo. All of etcd's locks share one lease, and redis-py's lock has no fencing token.
+
+It needs etcd, ZooKeeper, and ``pip install aetcd kazoo``.
 """
 
 import asyncio

@@ -2,6 +2,9 @@
 The commands of queues and limiters, beside RedisRaft: ``python benchmarks/queues.py``.
 
 The clients are redis-benchmark, at the leader. The systems take turns under each load.
+
+It needs a Valkey on the PATH, and a build of https://github.com/RedisLabs/redisraft. Set REDISRAFT
+to the path of redisraft.so, and REDISRAFT_SERVER to that of a redis-server 7.2.
 """
 
 import sys

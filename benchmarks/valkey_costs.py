@@ -1,7 +1,8 @@
 """
 What ``multipaxos valkey`` costs: ``python benchmarks/valkey_costs.py --help``.
 
-Its keeper, its Valkey and three servers share the machine. ``queues.py`` has its rates.
+Its keeper, its Valkey and three servers share the machine. ``queues.py`` has its rates. It needs
+valkey-server, and 12 GB of memory for ``size``.
 """
 
 # The keeper is the process that runs a Valkey, and stores its writes and snapshots on the servers.
