@@ -178,6 +178,15 @@ def test_only_a_declared_client_or_a_stopped_replica_needs_no_cluster(deployment
     assert deployment.run_ready(me="").endswith("If it is only a client, set MULTIPAXOS_ME.")
 
 
+def test_a_voter_of_a_new_cluster_says_that_a_rolling_update_cannot_start_it(deployment):
+    """The rollout waits for this voter, which waits for the voters that the rollout would mend."""
+    deployment.probe_results = {
+        "a": deployment.probe_result("", members=None, phase="no memory: waiting for b, c")
+    }
+
+    assert deployment.run_ready().endswith("replace all replicas together.")
+
+
 def test_a_missing_variable_is_named(deployment):
     assert deployment.run_ready(peers="").startswith("2 Error: MULTIPAXOS_PEERS is not set")
     assert deployment.run_ready(secret="short").startswith("2 Error: MULTIPAXOS_SECRET must have")

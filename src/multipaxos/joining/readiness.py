@@ -36,6 +36,10 @@ from multipaxos.joining.tls import SharedSecretTlsConnector
 
 CATCH_UP_POLLS = 5
 CATCH_UP_POLL_SECONDS = 0.2
+FOUNDING_ADVICE = (
+    "A new or restored cluster needs all its voters at once, so a rolling update cannot start it. "
+    "If you have corrected a mistake in its deployment, replace all replicas together"
+)
 
 
 class NotReadyError(ConfigError):
@@ -83,7 +87,8 @@ def check_ready(settings: JoinSettings, timeout_seconds: float) -> str:
         states = (
             f"{uid}: {result.failure or result.status['phase']}" for uid, result in results.items()
         )
-        raise NotReadyError(f"no server of a founded cluster answers ({'; '.join(states)})")
+        problem = f"no server of a founded cluster answers ({'; '.join(states)})"
+        raise NotReadyError(f"{problem}. {FOUNDING_ADVICE}")
     if problems := "; ".join(readiness_problems(local_entry.uid, voters, results)):
         raise NotReadyError(problems)
     _check_caught_up(local_entry.uid, voters, results, partial(probe, local_entry))
