@@ -203,6 +203,7 @@ def test_a_job_that_holds_up_the_next_run_is_reported_once(
     wait_until(simulation, 100 if warnings else 60)
 
     assert caplog.text.count("still running") == warnings
+    assert caplog.text.count("give the job's network calls a timeout") == warnings
 
 
 @pytest.mark.parametrize(
