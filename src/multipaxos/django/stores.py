@@ -1,5 +1,6 @@
 """The app's stores, which join the cluster at their first use, and report their timeouts."""
 
+from asyncio import get_running_loop
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
@@ -13,6 +14,7 @@ from multipaxos.joining.api import join, start_proxy, supervisor_of
 from multipaxos.joining.clients import LazyStore, await_lone_server, open_database, why_unanswered
 from multipaxos.joining.local_ports import await_free_ports
 from multipaxos.joining.settings import JoinSettings, is_isolated, read_settings
+from multipaxos.system.fork_safe_log import log
 
 TIMEOUT_SECONDS = 5.0
 """How long a call waits for the cluster, unless it may miss instead."""
@@ -58,6 +60,18 @@ class _ProjectStore(AppStore):
     def __init__(self) -> None:
         super().__init__(self._join)
         self._awaits_server = True
+        self._has_warned_of_event_loop = False
+
+    @override
+    def execute(self, *command: Any, timeout_seconds: float | None = None) -> Outcome:
+        if not self._has_warned_of_event_loop and _is_in_event_loop():
+            self._has_warned_of_event_loop = True
+            log.warning(
+                "multipaxos.django.store was called from async code, and blocks the event loop "
+                "until the cluster answers. In an async view, call the store, its dicts and its "
+                "atomic functions through sync_to_async"
+            )
+        return super().execute(*command, timeout_seconds=timeout_seconds)
 
     def _join(self) -> Value:
         options.require_app()
@@ -79,6 +93,14 @@ class _ProjectStore(AppStore):
         self._awaits_server = False
         self.open()
         return self._settings
+
+
+def _is_in_event_loop() -> bool:
+    try:
+        get_running_loop()
+    except RuntimeError:
+        return False
+    return True
 
 
 store = _ProjectStore()

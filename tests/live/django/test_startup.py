@@ -117,6 +117,28 @@ def test_a_project_without_the_admin_works_under_asgi(project):
     poll_until(lambda: http_post(project.port, "/seats/7F", '{"who": "Ada"}'))
     assert poll_until(lambda: http_post(project.port, "/export")) == '["7F"]'
     web.wait_for("report: 1 sold")
+    assert "sync_to_async" not in web.printed
+
+
+def test_the_store_warns_once_if_it_blocks_an_event_loop(project):
+    printed = project.run_script("""
+from asgiref.sync import sync_to_async
+from hall.shared import Booking, book
+
+async def view():
+    await sync_to_async(book)("7F", Booking("Ada"))
+    await cache.aset("key", 1)
+    await sessions.SessionStore().acreate()
+    logging.warning("now it blocks")
+    assert book("7F", Booking("Bob")) == Booking("Ada")
+    assert store.get("missing") is None
+
+asyncio.run(view())
+""")
+
+    before, _, after = printed.partition("now it blocks")
+    assert "blocks the event loop" not in before
+    assert after.count("blocks the event loop") == 1
 
 
 @pytest.mark.parametrize("option", ["", "--noreload"])
