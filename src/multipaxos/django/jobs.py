@@ -2,6 +2,7 @@
 
 import atexit
 import logging
+import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -48,6 +49,8 @@ class _Declaration:
     is_found_at_start: bool
     """Whether it was declared while Django was loading its apps, or we their schedules."""
     is_started: bool = False
+    running_in_pid: int | None = None
+    """The process that is running the job now. A flag would also be set in its forked children."""
 
     def start(self) -> None:
         if not self.is_started:
@@ -56,9 +59,11 @@ class _Declaration:
             atexit.register(self.recipe.stop)
 
     def _run(self, due: datetime, token: int) -> None:
+        self.running_in_pid = os.getpid()
         try:
             self.job(due, token)
         finally:
+            self.running_in_pid = None
             connections.close_all()  # Django does this only at the end of a request.
 
 
@@ -147,6 +152,18 @@ def start_all() -> None:
     """Run the declared jobs until this process exits. A second call starts nothing twice."""
     for key in declared_keys():
         _declarations[key].start()
+
+
+def warn_of_running_jobs() -> None:
+    """At the exit of a web server's process, name the jobs for which the process must wait."""
+    for key, declaration in [*_declarations.items()]:
+        if declaration.running_in_pid == os.getpid():
+            log.warning(
+                "this web process is exiting, and waits for the job %r. The web server may kill it "
+                "first. If the job is long, set MULTIPAXOS_WEB_SCHEDULES = False, and run "
+                "'python manage.py runschedules' in one or more replicas",
+                key,
+            )
 
 
 def stop_all() -> None:

@@ -1,5 +1,6 @@
 """The middleware, which is Django's only hook that runs when a web server starts."""
 
+import atexit
 import os
 import sys
 from collections.abc import Callable
@@ -43,6 +44,8 @@ def middleware(get_response: Callable[..., Any]) -> NoReturn:
             breaker.delete_left_keys()
         if options.runs_schedules_in_web_processes():
             jobs.start_all()
+            # The newest handler runs first, so the warning comes before the wait for the jobs.
+            atexit.register(jobs.warn_of_running_jobs)
     raise MiddlewareNotUsed("it only acts at the start")
 
 

@@ -80,6 +80,21 @@ def test_runschedules_closes_connections_and_finishes_its_job_at_sigterm(project
 
     assert "finished 2" in runner.finish()
     assert "True" not in runner.printed
+    assert "this web process" not in runner.printed
+
+
+def test_a_web_worker_that_exits_during_a_job_names_the_job_and_runschedules(project):
+    project.append("hall/schedules.py", SLOW_JOB)
+    project.start("python manage.py migrate").finish()
+    web = project.start("gunicorn hall.wsgi --bind 127.0.0.1:8000", peers=project.peers)
+    web.wait_for("was connected", times=2)
+
+    web.process.terminate()
+    web.wait_for("this web process is exiting, and waits for the job 'slow'")
+    (project.machine.folder / "finish").touch()
+
+    assert "finished 2" in web.finish()
+    assert "manage.py runschedules" in web.printed
 
 
 def test_a_job_that_only_the_views_import_is_named_by_the_check_and_the_log(project):
