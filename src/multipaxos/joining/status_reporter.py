@@ -157,7 +157,11 @@ class ReplicaStatusReporter:
 
 
 def membership_commands(membership: Charter, entries: Sequence[Entry]) -> Iterator[str]:
-    """Yield the commands that would make the members in *membership* equal to the *entries*."""
+    """
+    Yield the commands that would make the members in *membership* equal to the *entries*.
+
+    Only the operator runs them, because rolling back a deployment could bring back an old list.
+    """
     to_add = [entry.uid for entry in entries if membership.member(entry.uid) is None]
     listed_uids = {entry.uid for entry in entries}
     being_replaced = {member.replaces for member in membership.members}
