@@ -320,6 +320,17 @@ def test_the_messages_end_when_no_process_wants_copies():
     assert not any("Copy" in kind or "Fence" in kind for kind in kinds)
 
 
+def test_a_withdrawn_request_is_forgotten():
+    rig = Rig()
+    rig.cut_off(rig.follower)
+    server = rig.cluster.servers[rig.follower]
+    call = rig.cluster.submit(rig.follower, ("SET", "key", "new"))
+
+    server.driver.run(server.replica.withdraw_update, call.request_id)
+
+    assert server.replica._unanswered == {}
+
+
 def test_the_checker_notices_a_write_that_does_not_wait(monkeypatch):
     monkeypatch.setattr(LocalCopies, "_awaited_holders", lambda *_: set())
     rig = Rig()

@@ -26,7 +26,7 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer, CopyReport, Outbox, Timer
-from multipaxos.chain.links import Chosen, Link, RequestID, updates_in
+from multipaxos.chain.links import Chosen, Link, RequestID, Update, updates_in
 from multipaxos.chain.message_fields import Natural
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.request_queue import Request
@@ -247,6 +247,9 @@ class LocalCopies(SpeedHooks):
         elif self._unanswered:
             for answer in _all_answers(outbox):
                 self._unanswered.pop(answer.request_id, None)
+        if len(self._unanswered) > len(self._awaiting_answer):  # A request was withdrawn.
+            for request_id in self._unanswered.keys() - self._awaiting_answer:
+                del self._unanswered[request_id]
         return outbox
 
     def _follow_links(self, outbox: Outbox) -> list[str] | None:
@@ -306,16 +309,11 @@ class LocalCopies(SpeedHooks):
     # -- delaying answers --------------------------------------------------------------------------
 
     @override
-    def propose_updates(self, requests: Iterable[Request]) -> None:
-        requests = tuple(requests)
-        for request_id, command, _ in requests:
-            self._unanswered[request_id] = command
-        super().propose_updates(requests)
-
-    @override
-    def withdraw_update(self, request_id: RequestID) -> None:
-        super().withdraw_update(request_id)
-        self._unanswered.pop(request_id, None)
+    def _register_requests(self, requests: Iterable[Request]) -> list[Update]:
+        updates = super()._register_requests(requests)
+        for update in updates:
+            self._unanswered[update.request_id] = update.command
+        return updates
 
     @property
     @override
