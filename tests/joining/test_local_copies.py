@@ -5,7 +5,6 @@ import tracemalloc
 
 import pytest
 
-from multipaxos.joining import local_copies
 from multipaxos.joining.local_copies import Copies
 from multipaxos.system import change_table
 from multipaxos.system.change_table import FILE_NAME, ChangeTable, why_unsupported
@@ -19,20 +18,19 @@ class Replica:
     def __init__(self, directory, bytes_max=2**20):
         self.now = 100.0
         self.values = {}
-        self.milliseconds_left = -1
         self.read_keys = []
         self.during_read = lambda: None
         self.server = ChangeTable.create(directory)
         self.server.outdate_all([15])
         self.server.set_usable_until(1000)
         self.table = ChangeTable.open(directory)
-        self.copies = Copies(self, bytes_max)
+        self.copies = Copies(self.fetch, bytes_max)
 
-    def transaction(self, _watched, mget, *pttls):
-        self.read_keys += mget[1:]
-        values = tuple(map(self.values.get, mget[1:]))
+    def fetch(self, keys):
+        self.read_keys += keys
+        values = [*map(self.values.get, keys)]
         self.during_read()
-        return [values, *(self.milliseconds_left for _ in pttls)]
+        return values
 
     def write(self, key, value):
         self.values[key] = value
@@ -45,8 +43,7 @@ class Replica:
 @pytest.fixture
 def replica(tmp_path, monkeypatch):
     replica = Replica(tmp_path)
-    for module in (change_table, local_copies):
-        monkeypatch.setattr(module, "boot_seconds", lambda: replica.now)
+    monkeypatch.setattr(change_table, "boot_seconds", lambda: replica.now)
     return replica
 
 
@@ -64,16 +61,6 @@ def test_a_write_that_follows_a_read_in_its_link_outdates_the_copy(replica):
     replica.during_read = lambda: replica.write(b"a", b"new")
 
     assert (replica.get(b"a"), replica.get(b"a")) == ([None], [b"new"])
-
-
-def test_a_copy_ends_with_its_key_even_if_no_link_has_removed_the_key(replica):
-    replica.milliseconds_left = 2000
-    replica.get(b"a")
-
-    for replica.now in (101.9, 102.0):
-        replica.get(b"a")
-
-    assert replica.read_keys == [b"a", b"a"]
 
 
 def test_the_table_gives_no_stamp_after_its_lease_or_for_another_database(replica):
@@ -119,7 +106,7 @@ def test_the_server_renews_its_leases_only_for_a_while_after_a_read(replica):
 
 @pytest.mark.parametrize("value_bytes", [1, 1000, 300_000, 2**21])
 def test_the_copies_stay_within_their_memory(replica, value_bytes):
-    replica.transaction = lambda *_: [(os.urandom(value_bytes),), 60_000]
+    replica.copies = Copies(lambda _: [os.urandom(value_bytes)], 2**20)
     tracemalloc.start()
 
     for number in range(min(6000, 2**23 // value_bytes)):

@@ -23,6 +23,7 @@ from multipaxos.speed.local_copies import (
     FenceRaised,
     LocalCopies,
 )
+from multipaxos.strategies.expiry import Expiring
 
 STRATEGIES = strategy_names(master=True, extra=["local-copies"])
 KEY = qualify_key(15, "key")
@@ -297,6 +298,17 @@ def test_the_removal_of_an_expired_key_outdates_its_copies():
     rig.cluster.run_for(0.5 + AT_ONCE)
 
     assert {uid for uid, report in reports if report.changed_keys == [KEY]} == set("ABC")
+
+
+def test_copies_end_one_lease_after_an_expiry_if_its_removal_is_late(monkeypatch):
+    monkeypatch.setattr(Expiring, "_propose_key_removal", lambda *_: None)
+    rig = Rig()
+    rig.write(rig.master, ("SET", "key", "brief", "PX", "1000"))
+
+    rig.cluster.run_for(1)
+    assert rig.users_of_copies() == set("ABC")
+    rig.cluster.run_for(LEASE_SECONDS + 0.01)
+    assert rig.users_of_copies() == set()
 
 
 def test_a_recovery_ends_the_copies_of_the_old_chain():

@@ -1,6 +1,7 @@
 """A base class of the replica, with the hooks for leadership, forwarding and lease reads."""
 
 from collections.abc import Mapping
+from math import inf
 from typing import Any, TypeVar
 
 from composable_paxos import PeerID
@@ -130,6 +131,10 @@ class LeaderHooks(RequestQueue):
     def time_to_read_at(self) -> int:
         """Return the replicated clock's time for a read; by default, the newest link's time."""
         return self.snapshot.time
+
+    def _seconds_until_expiry(self) -> float:
+        """Return the time until the next key expires; negative if its removal is overdue."""
+        return inf
 
     def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:  # noqa: ARG002
         """

@@ -35,15 +35,15 @@ class CacheCopies:
         self._next_look_at = self._next_inquiry_at = self._usable_at = -inf
         self._logged_reason: str | None = None
 
-    def get_many(self, names: Sequence[bytes]) -> list[bytes | None] | None:
-        """Return the values of *names*; None if no copies may be used. Raises ClientError."""
+    def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
+        """Return the values of *names*, from the copies or the cluster. Raises ClientError."""
         now = boot_seconds()
         if now >= self._next_look_at:
             self._look(now)
         table = self._table
         stamps = None if table is None else table.stamps(self._database, names)
         if stamps is None or self._copies is None:
-            return None
+            return _fetch_values(names)
         self._usable_at = now
         return self._copies.get_many(names, stamps)
 
@@ -57,7 +57,7 @@ class CacheCopies:
         settings = join_now()
         if self._copies is None:
             self._database = options.databases()["cache"]
-            self._copies = Copies(breaker.store, bytes_max)
+            self._copies = Copies(_fetch_values, bytes_max)
         table = self._table
         if table is None or table.stamps(self._database, ()) is None:
             # A new server may have made a new file.
@@ -87,6 +87,12 @@ class CacheCopies:
         if reason and reason != self._logged_reason:
             log.warning("the cache uses no local copies, because %s", reason)
         self._logged_reason = reason
+
+
+def _fetch_values(names: Sequence[bytes]) -> list[bytes | None]:
+    if len(names) == 1:
+        return [breaker.store.call("GET", *names)]
+    return [*breaker.store.call("MGET", *names)]
 
 
 cache_copies = CacheCopies()

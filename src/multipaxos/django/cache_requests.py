@@ -43,16 +43,10 @@ def read_values(names: list[bytes]) -> list[bytes | None]:
     """Return the stored value of each of *names*. It is None for a miss, as during an outage."""
     if not breaker.is_open:
         try:
-            return cache_copies.get_many(names) or _fetch_values(names)
+            return cache_copies.get_many(names)
         except ClientError as error:
             breaker.open(error)
     return [None] * len(names)
-
-
-def _fetch_values(names: list[bytes]) -> list[bytes | None]:
-    if len(names) == 1:
-        return [breaker.store.call("GET", *names)]
-    return [*breaker.store.call("MGET", *names)]
 
 
 def try_to_write(writes: list[Write]) -> bool:

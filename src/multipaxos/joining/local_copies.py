@@ -3,13 +3,13 @@
 import os
 import threading
 from collections import OrderedDict
-from collections.abc import Sequence
-from math import inf
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, TypeAlias
 
-from multipaxos.client.value import Value
 from multipaxos.system.change_table import Stamp
-from multipaxos.system.clock import boot_seconds
+
+Fetch: TypeAlias = Callable[[Sequence[bytes]], Sequence[bytes | None]]
+"""Reads the values of keys from the cluster."""
 
 ENTRY_BYTES = 450
 """The memory that a copy takes apart from its key and value."""
@@ -19,42 +19,32 @@ class Copy(NamedTuple):
     """A key's *value*, or None if it was missing, from a read that began at that *stamp*."""
 
     stamp: Stamp
-    expires_at: float
     value: bytes | None
 
 
 class Copies:
-    """Keeps values of *store*. Once they take *bytes_max*, the oldest copies are dropped."""
+    """Keeps what *fetch* returns. Once the copies take *bytes_max*, the oldest are dropped."""
 
-    def __init__(self, store: Value, bytes_max: float) -> None:
-        self._store = store
+    def __init__(self, fetch: Fetch, bytes_max: float) -> None:
+        self._fetch = fetch
         self._bytes_max = bytes_max
         self._forget_all()
 
     def get_many(self, keys: Sequence[bytes], stamps: Sequence[Stamp]) -> list[bytes | None]:
-        """Return the values of *keys*, which have these *stamps* now. Raises ClientError."""
-        now = boot_seconds()
+        """Return the values of *keys*, which have these *stamps* now."""
         values: dict[bytes, bytes | None] = {}
         outdated: dict[bytes, Stamp] = {}
         for key, stamp in zip(keys, stamps, strict=True):
             copy = self._copies.get(key)
-            if copy is not None and copy.stamp == stamp and now < copy.expires_at:
+            if copy is not None and copy.stamp == stamp:
                 values[key] = copy.value
             else:
                 outdated[key] = stamp
         if outdated:
-            values |= self._read(outdated, now)
+            values.update(zip(outdated, self._fetch([*outdated]), strict=True))
+        for key, stamp in outdated.items():
+            self._keep(key, Copy(stamp, values[key]))
         return [values[key] for key in keys]
-
-    def _read(self, stamps: dict[bytes, Stamp], now: float) -> dict[bytes, bytes | None]:
-        # A link removes each expired key, but it may be late if many keys expire at once.
-        results = self._store.transaction({}, ("MGET", *stamps), *(("PTTL", key) for key in stamps))
-        assert results is not None, "nothing is watched"
-        values = dict(zip(stamps, results[0], strict=True))
-        for key, milliseconds_left in zip(stamps, results[1:], strict=True):
-            expires_at = inf if milliseconds_left < 0 else now + milliseconds_left / 1000
-            self._keep(key, Copy(stamps[key], expires_at, values[key]))
-        return values
 
     def _keep(self, key: bytes, copy: Copy) -> None:
         if self._pid != os.getpid():

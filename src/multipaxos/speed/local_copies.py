@@ -188,7 +188,9 @@ class LocalCopies(SpeedHooks):
         error = self.settings.clock_rate_error
         trusted_seconds = LEASE_SECONDS * (1 - error) / (1 + error)
         grants = [self._granted_at.get(uid, -inf) for uid in self.peers]
-        return max(0.0, min([self._requested_at, *grants]) + trusted_seconds)
+        # The link that removes an expired key outdates its copies, but that link may be late.
+        next_expiry_at = self.now + self._seconds_until_expiry()
+        return max(0.0, min(self._requested_at, next_expiry_at, *grants) + trusted_seconds)
 
     def _reached_fence(self) -> int:
         """Return the newest link whose changes this server's processes cannot miss."""
@@ -274,6 +276,7 @@ class LocalCopies(SpeedHooks):
             self.copied_databases = databases
             self._holder_id = ""
             self._granted_at = {}
+            self._examined_votes = {}
         return None
 
     def _follow_votes(self, outbox: Outbox) -> None:

@@ -184,6 +184,12 @@ class Expiring(BaseReplicatedValue):
         next_expiry = self._expiries.earliest_time
         return now if next_expiry is None or now < next_expiry else None
 
+    @override
+    def _seconds_until_expiry(self) -> float:
+        next_expiry = self._expiries.earliest_time
+        now = self.snapshot.time + self._elapsed_microseconds()
+        return inf if next_expiry is None else (next_expiry - now) / SECOND
+
     # -- removing keys -----------------------------------------------------------------------------
 
     @override

@@ -189,6 +189,9 @@ keys = ["list", "é \\udc80", "x" * 300, "missing"]
 cache.set_many(dict.fromkeys(keys[:3], [1]))
 for key in keys:
     wait_until(lambda: is_copied(key))
+link = store.execute("GET", "x").link
+assert not any(cache.get(f"miss-{{number}}") for number in range(50))
+assert store.execute("GET", "x").link < link + 25, "a miss must not take a link"
 cache.get("list").append(2)
 assert cache.get_many(keys) == dict.fromkeys(keys[:3], [1])
 for key in keys:
