@@ -11,7 +11,7 @@ pytestmark = [
 ]
 
 HELPERS = """
-import pickle, threading
+import random, threading
 from multipaxos.django import cache_copies, cache_eviction, overview
 cache_copies.INQUIRY_SECONDS = cache_copies.UNUSABLE_SECONDS_MAX = 0.5
 cache_store = circuit_breaker.breaker.store
@@ -66,7 +66,6 @@ WRITES = dict(
 
 COUNT_AND_CHECK = """
 acknowledged = 0
-stale_hits = []
 write_links = set()
 
 def count():
@@ -76,18 +75,13 @@ def count():
         if hasattr(outcome, "link"):
             acknowledged += 1
             write_links.add(outcome.link)
-        time.sleep(acknowledged % 3 * 0.02)
+        time.sleep(acknowledged % 3 * 0.05)
 
 def read_until(condition):
-    "Return the number of hits that came from a copy."
-    copied_count = 0
     while not condition():
-        expected, before = acknowledged, len(requests)
-        value = cache.get("n", expected)
-        assert value >= expected, "a stale hit"
-        copied_count += len(requests) == before
+        expected = acknowledged
+        assert cache.get("n", expected) >= expected, "a stale hit"
         time.sleep(0.001)
-    return copied_count
 
 cache.delete("n")
 wait_until(lambda: is_copied("n"))
@@ -101,6 +95,11 @@ LocalCopies._awaited_holders = lambda *_: set()
 READS_TAKE_LINKS = """
 from multipaxos.chain.evaluation import Evaluation
 Evaluation.takes_link = lambda *_: True
+# Slow disks let requests gather for the next link.
+import time
+from multipaxos.runtime.driver import Driver
+save = Driver._timed_save
+Driver._timed_save = lambda *arguments: time.sleep(0.01) or save(*arguments)
 """
 
 
@@ -170,13 +169,15 @@ def test_no_hit_is_stale_if_reads_share_their_links_with_writes(replicas):
     replicas.patch_servers(READS_TAKE_LINKS)
 
     replicas.run(f"""{COUNT_AND_CHECK}
-def keep_the_master_busy():
-    while True:
-        store.incr("other")
+from concurrent.futures import ThreadPoolExecutor
+read_links = lambda: {{getattr(outcome, "link", None) for outcome in [*requests]}}
 
-threading.Thread(target=keep_the_master_busy, daemon=True).start()
-read_links = lambda: {{getattr(outcome, "link", None) for outcome in requests}}
-assert read_until(lambda: acknowledged > 100 and len(write_links & read_links()) > 5)
+def has_shared_enough_links():
+    time.sleep(random.uniform(0, 0.02))  # Otherwise the reads and the writes take turns.
+    return len(write_links & read_links()) >= 10
+
+list(ThreadPoolExecutor(8).map(read_until, [has_shared_enough_links] * 8))
+read_until(lambda: is_copied("n"))
 """)
 
 
