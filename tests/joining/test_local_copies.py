@@ -2,9 +2,12 @@
 
 import os
 import tracemalloc
+from types import SimpleNamespace
 
 import pytest
 
+from multipaxos.client import NotReachableError
+from multipaxos.joining import copy_conditions
 from multipaxos.joining.local_copies import Copies
 from multipaxos.system import change_table
 from multipaxos.system.change_table import FILE_NAME, ChangeTable, why_unsupported
@@ -20,8 +23,7 @@ class Replica:
         self.values = {}
         self.read_keys = []
         self.during_read = lambda: None
-        self.server = ChangeTable.create(directory)
-        self.server.outdate_all([15])
+        self.server = ChangeTable.create(directory, [15])
         self.server.set_usable_until(1000)
         self.table = ChangeTable.open(directory)
         self.copies = Copies(self.fetch, bytes_max)
@@ -72,9 +74,8 @@ def test_the_table_gives_no_stamp_after_its_lease_or_for_another_database(replic
 def test_a_new_server_outdates_all_copies(replica, tmp_path):
     replica.get(b"a")
 
-    server = ChangeTable.create(tmp_path)
+    server = ChangeTable.create(tmp_path, [15])
     assert replica.table.stamps(15, [b"a"]) is None
-    server.outdate_all([15])
     server.set_usable_until(1000)
 
     replica.get(b"a")
@@ -82,7 +83,7 @@ def test_a_new_server_outdates_all_copies(replica, tmp_path):
 
 
 def test_a_table_from_before_a_reboot_is_not_opened(tmp_path, monkeypatch):
-    ChangeTable.create(tmp_path)
+    ChangeTable.create(tmp_path, [15])
     monkeypatch.setattr(change_table, "clock_name", lambda: "another boot")
 
     assert ChangeTable.open(tmp_path) is None
@@ -132,3 +133,38 @@ def test_a_processor_with_a_weak_memory_order_is_refused(monkeypatch):
     monkeypatch.setattr(change_table.platform, "machine", lambda: "aarch64")
 
     assert "this is aarch64" in why_unsupported()
+
+
+def status(voters="abc", **copies):
+    return {
+        "members": [{"uid": uid, "votes": uid in voters} for uid in {*"ab", *voters}],
+        "local_copies": {"problem": "", "has_table": False, **copies},
+    }
+
+
+SILENT = NotReachableError("no answer")
+OLD = {"members": status()["members"]}
+
+
+@pytest.mark.parametrize(
+    "a, b, c, reason",
+    [
+        (status(), status(), status(), None),
+        (status("ab"), status("ab"), SILENT, None),
+        (status("ab"), status("ab"), OLD, None),
+        (status("bc"), status("bc"), status("bc"), "this replica is no voter"),
+        (status(), SILENT, OLD, "server c runs a release before 0.14.0"),
+        (status(), SILENT, status(), "server b does not answer"),
+        (SILENT, status(), status(), "server a does not answer"),
+        (status() | {"members": None}, status(), status(), "its server has not joined"),
+        (status(problem="gets no lease from b"), status(), status(), "its server gets no lease"),
+        (status(has_table=True), status(), status(), "this process does not share"),
+    ],
+)
+def test_the_members_decide_why_replica_a_has_no_copies(monkeypatch, tmp_path, a, b, c, reason):
+    monkeypatch.setattr(copy_conditions, "find_local_entry", lambda _: SimpleNamespace(uid="a"))
+    settings = SimpleNamespace(directory=tmp_path)
+
+    found = copy_conditions.why_no_copies(settings, {"a": a, "b": b, "c": c})
+
+    assert found is None if reason is None else found.startswith(reason)

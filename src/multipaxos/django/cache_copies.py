@@ -19,10 +19,8 @@ from multipaxos.system.threads import start_daemon
 
 LOOK_SECONDS = 1.0
 """How often a process that reads tells its server so, and looks for the table if it has none."""
-UNUSABLE_SECONDS_MAX = 5.0
-"""A process that could use no copy for this long asks the servers why."""
-INQUIRY_SECONDS = 30.0
-"""The least time between two such inquiries."""
+INQUIRY_SECONDS = 10.0
+"""How often a process that can use no copies asks the servers why."""
 
 
 class CacheCopies:
@@ -32,7 +30,7 @@ class CacheCopies:
         self._copies: Copies | None = None
         self._database = 0
         self._table: ChangeTable | None = None
-        self._next_look_at = self._next_inquiry_at = self._usable_at = -inf
+        self._next_look_at = self._next_inquiry_at = -inf
         self._logged_reason: str | None = None
 
     def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
@@ -44,7 +42,7 @@ class CacheCopies:
         stamps = None if table is None else table.stamps(self._database, names)
         if stamps is None or self._copies is None:
             return _fetch_values(names)
-        self._usable_at = now
+        self._next_inquiry_at = now + INQUIRY_SECONDS
         return self._copies.get_many(names, stamps)
 
     def _look(self, now: float) -> None:
@@ -68,7 +66,7 @@ class CacheCopies:
             table.want()
 
     def _inquire_if_due(self, settings: JoinSettings, now: float) -> None:
-        if now < max(self._next_inquiry_at, self._usable_at + UNUSABLE_SECONDS_MAX):
+        if now < self._next_inquiry_at:
             return
         self._next_inquiry_at = now + INQUIRY_SECONDS
         # This import is slow, and most projects use no copies.

@@ -1,32 +1,49 @@
 """Explains why a replica's processes cannot use local copies, or else allows the copies."""
 
-from multipaxos.client.errors import ClientError
+from collections.abc import Iterator, Mapping
+from typing import Any
+
 from multipaxos.client.value import Value
-from multipaxos.health.statuses import StatusResponses
+from multipaxos.health.statuses import StatusResponses, successful_statuses
 from multipaxos.joining.cluster_status import fetch_statuses
 from multipaxos.joining.identity import ClientOnly, find_local_entry
 from multipaxos.joining.settings import JoinSettings
-from multipaxos.machines.keyspace.copy_rule import switch_on_command
-from multipaxos.system.change_table import why_unsupported
+from multipaxos.machines.keyspace.copy_rule import RULE_KEY_BY_DATABASE, switch_on_command
+from multipaxos.system.change_table import FILE_NAME, ChangeTable, why_unsupported
 
 STATUS_SECONDS = 3.0
+NO_VOTER = "this replica is no voter, and so is not told of changes"
 
 
 def why_no_copies(settings: JoinSettings, responses: StatusResponses) -> str | None:
     """Return a reason that follows "because"; None if there is none. Raises ConfigError."""
-    if reason := why_unsupported():
-        return reason
     local_entry = find_local_entry(settings)
     if isinstance(local_entry, ClientOnly):
-        return "this replica is no voter, and so has no server to tell it of changes"
-    for uid, status in sorted(responses.items()):
-        if isinstance(status, ClientError):
-            return f"server {uid} does not answer"
-        if "local_copies" not in status:
-            return f"server {uid} runs a release before 0.14.0, or has lease_reads=false"
-        if uid == local_entry.uid and (problem := status["local_copies"]["problem"]):
-            return f"its server {problem}"
-    return None
+        return NO_VOTER
+    statuses = successful_statuses(responses)
+    return why_unsupported() or next(_obstacles(settings, local_entry.uid, statuses), None)
+
+
+def _obstacles(
+    settings: JoinSettings, own_uid: str, statuses: Mapping[str, Mapping[str, Any]]
+) -> Iterator[str]:
+    """Yield the reasons, the most lasting first. Only the first one may be requested."""
+    # The members count, and not the list of voters, which may name former or future members.
+    members = statuses.get(own_uid, {}).get("members") or ()
+    voters = [member["uid"] for member in members if member["votes"]] or [own_uid]
+    if own_uid not in voters:
+        yield NO_VOTER
+    for uid in voters:
+        if uid in statuses and "local_copies" not in statuses[uid]:
+            yield f"server {uid} runs a release before 0.14.0, or has lease_reads=false"
+    yield from (f"server {uid} does not answer" for uid in voters if uid not in statuses)
+    if not members:
+        yield "its server has not joined the cluster yet"
+    own_copies = statuses[own_uid]["local_copies"]
+    if own_copies["problem"]:
+        yield f"its server {own_copies['problem']}"
+    if own_copies["has_table"] and ChangeTable.open(settings.directory) is None:
+        yield f"this process does not share its server's clock, or cannot open {FILE_NAME}"
 
 
 def allow_copies(store: Value, settings: JoinSettings, database: int) -> str | None:
@@ -35,12 +52,9 @@ def allow_copies(store: Value, settings: JoinSettings, database: int) -> str | N
 
     Raises ClientError and ConfigError.
     """
-    if reason := why_no_copies(settings, {}):
-        return reason  # This needs no request.
-    responses = fetch_statuses(settings, STATUS_SECONDS)
-    if reason := why_no_copies(settings, responses):
-        return reason
-    statuses = [status for status in responses.values() if not isinstance(status, ClientError)]
-    if any(database not in status["local_copies"]["databases"] for status in statuses):
+    is_hopeless = why_unsupported() or isinstance(find_local_entry(settings), ClientOnly)
+    responses = {} if is_hopeless else fetch_statuses(settings, STATUS_SECONDS)
+    reason = why_no_copies(settings, responses)
+    if reason is None and not store.exists(RULE_KEY_BY_DATABASE[database]):
         store.call(*switch_on_command(database))
-    return None
+    return reason

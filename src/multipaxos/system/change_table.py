@@ -50,7 +50,7 @@ class ChangeTable:
     # -- for the server ----------------------------------------------------------------------------
 
     @classmethod
-    def create(cls, directory: Path) -> "ChangeTable":
+    def create(cls, directory: Path, databases: Iterable[int]) -> "ChangeTable":
         """Create or take over the table, which is not usable yet. Raises OSError."""
         descriptor = os.open(directory / FILE_NAME, os.O_RDWR | os.O_CREAT, 0o600)
         try:
@@ -59,7 +59,7 @@ class ChangeTable:
             table = cls(descriptor)
         finally:
             os.close(descriptor)
-        table.outdate_all(databases=())
+        table.outdate_all(databases)
         table._words[_CLOCK] = _clock_id()
         return table
 

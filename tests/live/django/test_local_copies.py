@@ -13,7 +13,7 @@ pytestmark = [
 HELPERS = """
 import random, threading
 from multipaxos.django import cache_copies, cache_eviction, overview
-cache_copies.INQUIRY_SECONDS = cache_copies.UNUSABLE_SECONDS_MAX = 0.5
+cache_copies.INQUIRY_SECONDS = 0.5
 cache_store = circuit_breaker.breaker.store
 execute = cache_store.execute
 requests = []
@@ -211,6 +211,12 @@ if (child := os.fork()) == 0:
 assert os.waitpid(child, 0)[1] == 0
 assert cache.get("list") == "from the child"
 
+os.remove(".multipaxos/changes.table")
+wait_until(lambda: os.path.exists(".multipaxos/changes.table"))
+cache.set("list", "in the new table")
+wait_until(lambda: is_copied("list"))
+assert cache.get("list") == "in the new table"
+
 everything = ReplicatedDict(store, "")
 assert list(everything) == [] and not store.get_prefix("")
 everything.clear()
@@ -242,7 +248,7 @@ while True:
     "name, reason",
     [
         ("a", "runs a release before 0.14.0, or has lease_reads=false"),
-        ("client", "is no voter, and so has no server to tell it of changes"),
+        ("client", "is no voter, and so is not told of changes"),
     ],
 )
 def test_the_log_and_the_admin_page_say_why_there_are_no_copies(replicas, name, reason):

@@ -8,7 +8,7 @@ from multipaxos.loop.reactor import Scheduler, Timeout
 from multipaxos.machines.keyspace.databases import split_qualified_key
 from multipaxos.machines.texts import bytes_of
 from multipaxos.speed.local_copies import RENEWAL_SECONDS, LocalCopies
-from multipaxos.system.change_table import ChangeTable, why_unsupported
+from multipaxos.system.change_table import FILE_NAME, ChangeTable, why_unsupported
 
 KEYS_MAX = 2000
 """If more keys change at once, all copies are outdated, which takes no time."""
@@ -29,6 +29,7 @@ class CopyReporter:
         self._clock = clock
         self._run = run
         self._table: ChangeTable | None = None
+        self._is_supported = why_unsupported() is None
         self._error = ""
         self._renewal = Timeout()
 
@@ -36,14 +37,23 @@ class CopyReporter:
         """Renew the leases, and go on doing so for as long as a process wants copies."""
         if not self._replica.copied_databases:
             return
-        if self._table is None and why_unsupported() is None:
-            try:
-                self._table = ChangeTable.create(self._directory)
-            except OSError as error:
-                self._error = str(error)
+        if self._is_supported:
+            self._create_table_if_missing()
         if self._table is not None and self._table.is_wanted:
             self._renewal.set(self._clock, RENEWAL_SECONDS, self.poll)
             self._run(self._replica.request_copy_leases)
+
+    def _create_table_if_missing(self) -> None:
+        try:
+            if self._table is None or not (self._directory / FILE_NAME).exists():
+                new_table = ChangeTable.create(self._directory, self._replica.copied_databases)
+                if self._table is not None:
+                    self._table.outdate_all(databases=())  # Processes may still have it open.
+                self._table = new_table
+        except OSError as error:
+            self._error = str(error)
+        else:
+            self._error = ""
 
     def stop(self) -> None:
         """Renew no further lease."""
@@ -62,8 +72,12 @@ class CopyReporter:
     def status(self) -> dict[str, object]:
         """Return the databases that may have copies, and what keeps this server from using them."""
         problem = ""
-        if self._table is None and self._error:
+        if self._error:
             problem = f"cannot create its table: {self._error}"
         elif uids := self._replica.peers_without_grant():
             problem = f"gets no lease from {', '.join(uids)}"
-        return {"databases": sorted(self._replica.copied_databases), "problem": problem}
+        return {
+            "databases": sorted(self._replica.copied_databases),
+            "has_table": self._table is not None,
+            "problem": problem,
+        }
