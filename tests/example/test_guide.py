@@ -169,6 +169,36 @@ def test_a_misspelt_hook_gets_a_warning_and_still_passes(
     assert (code, warnings) == (0, [expected] if meant else [])
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "parent, bases, warning",
+    [
+        ("BaseReplicatedValue", "Mine, ResolutionStrategy, SyncStrategy", None),
+        ("BaseReplicatedValue", "ResolutionStrategy, SyncStrategy, Mine", "ResolutionStrategy is"),
+        ("object", "ResolutionStrategy, SyncStrategy, Mine", "ResolutionStrategy is before it"),
+        ("BaseReplicatedValue", "ResolutionStrategy, SyncStrategy", "Add it to the bases"),
+    ],
+)
+def test_a_mixin_that_a_strategy_hides_or_no_server_has_gets_a_warning(
+    tmp_path: Path, parent: str, bases: str, warning: str | None
+) -> None:
+    CliRunner().invoke(main, ["example", str(tmp_path)])
+    server = tmp_path / "server.py"
+    mixin = (
+        "from replicated_value import BaseReplicatedValue\n"
+        f"class Mine({parent}):\n"
+        "    def backoff_seconds(self): return 0.1 * self.peers.index(self.uid)\n"
+        f"class Server({bases})"
+    )
+    source = server.read_text("utf-8")
+    server.write_text(source.replace("class Server(ResolutionStrategy, SyncStrategy)", mixin))
+
+    code, output = check_copy(tmp_path)
+
+    assert (code, "nothing calls Mine" in output) == (0, warning is not None)
+    assert (warning or "") in " ".join(output.split())
+
+
 @pytest.mark.parametrize(
     "endless",
     [
@@ -192,6 +222,17 @@ def test_a_folder_without_the_example_is_not_checked(tmp_path: Path) -> None:
     refused = CliRunner().invoke(main, ["example", "--check", str(tmp_path)])
 
     assert (refused.exit_code, "is no copy of the example" in refused.output) == (2, True)
+
+
+@pytest.mark.slow
+def test_quorums_that_do_not_meet_are_named(tmp_path: Path) -> None:
+    CliRunner().invoke(main, ["example", str(tmp_path)])
+    with (tmp_path / "composable_paxos.py").open("a") as file:
+        file.write("Quorums.have_accepted = lambda self, uids: len(set(uids)) >= 1\n")
+
+    code, output = check_copy(tmp_path)
+
+    assert (code, "also count as a quorum" in " ".join(output.split())) == (1, True), output
 
 
 IGNORED_PROMISE = Edit(

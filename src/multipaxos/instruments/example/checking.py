@@ -25,6 +25,8 @@ SHRINK_EVENTS_MAX = 120_000
 
 SIMILARITY_MIN = 0.8
 """How much a method's name must resemble a hook's to count as a misspelling, from 0 to 1."""
+OUR_CLASSES = ("BaseReplicatedValue", "ResolutionStrategy", "SyncStrategy", "MasterStrategy")
+"""The example's own classes. A user may well leave one out, or replace its methods."""
 
 
 def first_failure(folder: Path, *, warn: Callable[[str], None]) -> str | None:
@@ -66,17 +68,32 @@ def _misspelt_hooks(example: Any, folder: Path) -> Iterator[str]:
 
 
 def _hidden_hooks(example: Any) -> Iterator[str]:
-    """Describe each override that is behind the base class, which never calls ``super()``."""
+    """Describe each of the user's mixins, or its methods, that no server ever calls."""
     base = example.BaseReplicatedValue
-    lines = [getattr(example, name, base).__mro__ for name in ("Server", "MasterServer")]
-    hidden = (cls for line in lines if base in line for cls in line[line.index(base) + 1 : -1])
-    for cls in dict.fromkeys(hidden):
-        for name, method in vars(cls).items():
-            if isfunction(method) and name in vars(base):
+    lines = [getattr(example, name, base).__mro__[:-1] for name in ("Server", "MasterServer")]
+    mixins = dict.fromkeys((*lines[0], *lines[1], *base.__subclasses__()))
+    for mixin in (cls for cls in mixins if cls.__name__ not in OUR_CLASSES):
+        classes_ahead = [line[: line.index(mixin)] for line in lines if mixin in line]
+        if not classes_ahead:
+            yield f"nothing calls {mixin.__name__}. Add it to the bases of Server, first in line."
+            continue
+        for name, method in vars(mixin).items():
+            hiders = [_first_to_hide(name, classes) for classes in classes_ahead]
+            if isfunction(method) and all(hiders):
                 yield (
-                    f"nothing calls {cls.__name__}.{name}, because BaseReplicatedValue is before "
-                    f"it in line. Write 'class {cls.__name__}(BaseReplicatedValue)'."
+                    f"nothing calls {mixin.__name__}.{name}, because {hiders[0]} is before it in "
+                    f"line. Write 'class {mixin.__name__}(BaseReplicatedValue)', and put it first."
                 )
+
+
+def _first_to_hide(name: str, classes: Iterable[type]) -> str | None:
+    """Return the first of our *classes* whose method *name* does not call ``super()``."""
+    for cls in classes:
+        method = vars(cls).get(name)
+        is_ours = cls.__name__ in OUR_CLASSES
+        if is_ours and isfunction(method) and "super" not in method.__code__.co_names:
+            return cls.__name__
+    return None
 
 
 def generate_runs(example: Any, seeds: Iterable[int]) -> Iterator[ExampleRun]:

@@ -19,7 +19,7 @@ The check has these limits:
   a kill were allowed, because the last save may be missing from the trace.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from math import inf
 from typing import Any, cast
@@ -135,6 +135,17 @@ class RefinementChecker(rules.World):
             action = template.format(_format_ballot(ballot))
             raise server_violation(STEPS_ALLOWED, number, server.uid, action, why)
 
+    def _describe_promises(self, uids: Sequence[PeerID], link: int) -> str:
+        """Say who has promised, and whether the remaining servers could choose a value."""
+        quorums = self.quorums_on(link)
+        sentence = f"It knows that {format_names(uids)} promised that number"
+        others = [uid for uid in quorums.servers if uid not in uids]
+        members = quorums.to_bit_set(uids)
+        is_own_quorum = any(quorums.is_promise_quorum(uid, members) for uid in uids)
+        if is_own_quorum and quorums.is_accept_quorum[quorums.to_bit_set(others)]:
+            sentence += f", but the acceptances of {format_names(others)} also count as a quorum"
+        return sentence
+
     def _describe_conflict(self, rule: str, server: rules.Server) -> str:  # noqa: C901, PLR0911 - a case for each rule
         """Return a sentence with any facts that the action of *server* conflicts with."""
         parent = server.known
@@ -160,8 +171,7 @@ class RefinementChecker(rules.World):
                     for peer, promised_ballot, _, _ in parent.promises
                     if promised_ballot == ballot
                 }
-                names = format_names(sorted(received & promised))
-                return f"It knows that {names} promised that number"
+                return self._describe_promises(sorted(received & promised), number)
             case "own-office" if master == server.uid:
                 return "It has restarted since it became the master"
             case "own-office":
