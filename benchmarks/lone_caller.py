@@ -251,7 +251,7 @@ def table_of_calls(results: Mapping[str, Mapping[str, Mapping[str, float]]]) -> 
                 for rival in rivals
             ]
             rows.append((call, round_trip, f"{ms[OURS]:.2f}", *cells))
-    return report.table(("p50, ms (our time divided by it)", "round trip", OURS, *rivals), rows)
+    return report.table(("median ms (ratio of ours to it)", "round trip", OURS, *rivals), rows)
 
 
 def headline_of(write_ms: Mapping[str, float]) -> str:

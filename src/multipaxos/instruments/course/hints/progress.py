@@ -187,7 +187,10 @@ class _Stall:
         if higher:  # It may give up a round that is outbid.
             return self._explain_retries(prepare, fact, max(higher, key=_ballot))
         needed = f"{self.run.majority} of {self.run.setup.nodes}"
-        return cause(f"{fact} A proposer must send accept once {needed} servers have promised.")
+        return cause(
+            f"{fact} A proposer must send accept once {needed} servers have promised. If you "
+            "compare ballots in Python, remember that a tuple arrives as a list."
+        )
 
     def _explain_restarted_round(self, prepare: Sent, fact: str, before: Step) -> str | None:
         """Explain that the proposer began another round *before* this one could end, if it did."""
