@@ -112,11 +112,30 @@ def test_writes_succeed_while_a_server_is_killed_or_paused(cluster_page: Page) -
     )
 
 
-def test_a_card_shows_the_value_of_its_server(cluster_page: Page) -> None:
-    write_value(cluster_page, "A", "on the card")
+def wait_for_cards(page: Page, value: str) -> None:
+    """Wait until all three cards show *value*."""
+    cards = [f"{SERVER_CARD_SELECTOR.format(server)} [data-live=held]" for server in "ABC"]
+    page.wait(lambda: all(page.text(card) == value for card in cards), f"{value} on all cards")
 
-    value = f"{SERVER_CARD_SELECTOR.format('A')} [data-live=held]"
-    cluster_page.wait(lambda: cluster_page.text(value) == '"on the card"', "the value")
+
+def test_the_cards_show_the_value_after_a_restart(
+    chromium: webdriver.Chrome, tmp_path: Path
+) -> None:
+    """The new traces do not contain the write."""
+    config = tmp_path / "cluster.toml"
+    write_config(config, Config(cluster="lab", servers=loopback_servers("ABC")))
+    options = ("--config", str(config), "--state-dir", str(tmp_path / "state"), "--elect-master")
+    with running_cluster(*options) as url:
+        page = Page(chromium, url)
+        page.open()
+        write_value(page, "A", "kept")
+        wait_for_cards(page, '"kept"')
+
+    with running_cluster(*options) as url:
+        page = Page(chromium, url)
+        page.open()
+
+        wait_for_cards(page, '"kept"')
 
 
 def test_a_crash_from_before_the_picture_is_not_drawn(cluster_page: Page) -> None:

@@ -48,11 +48,15 @@ class FakeProcesses:
 
     def __init__(self) -> None:
         self.states = dict.fromkeys(SERVERS, "up")
+        self.statuses: dict[str, dict[str, Any]] = {}
         self.actions: list[tuple[str, str]] = []
         self.input_lines: list[tuple[str, Any]] = []
 
     def state(self, uid: str) -> str:
         return self.states[uid]
+
+    def status(self, uid: str) -> dict[str, Any] | None:
+        return self.statuses.get(uid)
 
     def strike(self, action: str, uid: str) -> None:
         after = {"kill": "down", "restart": "up", "pause": "paused", "resume": "up"}
@@ -192,26 +196,6 @@ def link_of(*command: str) -> object:
     return {"type": "Updates", "updates": [update]}
 
 
-def test_each_server_keeps_its_value_until_it_learns_another(harness: LiveHarness) -> None:
-    """An election or a read changes no value, and old events are dropped."""
-    new_master = {"type": "NewMaster", "uid": "A", "lease_seconds": 1.0, "bid": "b"}
-    harness.write(
-        decision(1.0, "A", 1, link_of("SET", "x")), decision(1.0, "B", 1, link_of("SET", "x"))
-    )
-    harness.write(decision(2.0, "A", 2, link_of("SET", "y")), decision(3.0, "A", 3, new_master))
-    harness.write(decision(3.5, "A", 4, link_of("GET")))
-    harness.write(event(3.0, "C", "caught up", instance=3, value="y", text=""))
-    harness.write(*(event(4.0, kind="resumed") for _ in range(BUFFERED_EVENTS_MAX)))
-
-    cards = harness.live.events_since(0)["cards"]
-
-    assert [(card["link"], card["value"]) for card in cards.values()] == [
-        (5, '"y"'),
-        (2, '"x"'),
-        (3, '"y"'),
-    ]
-
-
 def test_a_new_page_gets_the_newest_link_of_an_idle_cluster(
     harness: LiveHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -224,6 +208,45 @@ def test_a_new_page_gets_the_newest_link_of_an_idle_cluster(
     events = harness.live.events_since(0)["events"]
 
     assert 19 in [entry.get("instance") for entry in events]
+
+
+# -- cards -----------------------------------------------------------------------------------------
+
+
+def status(**fields: object) -> dict[str, Any]:
+    return {"link": 4, "value": "x", "has_keys": False, "lease": None} | fields
+
+
+@pytest.mark.parametrize(
+    "fields, expected",
+    [
+        ({}, {"link": 5, "value": '"x"', "is_master": False}),
+        ({"value": None}, {"value": "no value"}),
+        ({"value": ""}, {"value": '""'}),
+        ({"value": "2 keys", "has_keys": True}, {"value": "2 keys"}),
+        ({"link": -1, "value": None}, {"link": None, "value": ""}),
+        ({"lease": {"kind": "held"}}, {"is_master": True}),
+        ({"lease": {"kind": "respected"}}, {"is_master": False}),
+    ],
+)
+def test_a_card_shows_the_status_of_its_server(
+    harness: LiveHarness, fields: dict[str, Any], expected: dict[str, Any]
+) -> None:
+    harness.processes.statuses["A"] = status(**fields)
+
+    card = harness.live.events_since(0)["cards"]["A"]
+
+    assert {name: card[name] for name in expected} == expected
+
+
+def test_a_silent_server_keeps_its_value_but_not_its_lease(harness: LiveHarness) -> None:
+    harness.processes.statuses["A"] = status(lease={"kind": "held"})
+    harness.live.events_since(0)
+    del harness.processes.statuses["A"]
+
+    card = harness.live.events_since(0)["cards"]["A"]
+
+    assert card == {"link": 5, "value": '"x"', "is_master": False}
 
 
 # -- faults ----------------------------------------------------------------------------------------

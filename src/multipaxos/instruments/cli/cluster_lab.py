@@ -2,8 +2,8 @@
 
 import tempfile
 import time
-from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -29,7 +29,7 @@ from multipaxos.trace import printable
 REQUEST_TIMEOUT_SECONDS = 3.0
 REPLY_WAIT_SECONDS = 0.5
 """The page is frozen while it waits for an answer, so after this long it stops waiting."""
-CONCURRENT_REQUESTS_MAX = 4
+CONCURRENT_WRITES_MAX = 4
 POLL_SECONDS = 0.2
 
 
@@ -76,8 +76,13 @@ class _LabControlledServers(ChildServers):
         self._options = options
         self._has_keys = has_keys
         self._paused: set[str] = set()
-        self._request_pool = ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX, thread_name_prefix="ask")
+        thread_count = CONCURRENT_WRITES_MAX + len(config.servers)
+        self._request_pool = ThreadPoolExecutor(thread_count, thread_name_prefix="ask")
         """The threads that wait for the servers' answers."""
+        self._status_requests: dict[str, Future[None]] = {}
+        """The newest status request to each server. At most one per server is pending."""
+        self._statuses: dict[str, Mapping[str, Any] | None] = {}
+        """Each server's last reply to a status request; None if the request failed."""
 
     @override
     def terminate(self) -> None:
@@ -91,6 +96,16 @@ class _LabControlledServers(ChildServers):
         if self.processes[uid].exit_code is not None:
             return "down"
         return "paused" if uid in self._paused else "up"
+
+    def status(self, uid: str) -> Mapping[str, Any] | None:
+        """Return the last status that *uid* has reported, and request the next one."""
+        if self.state(uid) != "up":
+            self._statuses[uid] = None
+            return None
+        request = self._status_requests.get(uid)
+        if request is None or request.done():
+            self._status_requests[uid] = self._request_pool.submit(self._fetch_status, uid)
+        return self._statuses.get(uid)
 
     def strike(self, action: str, uid: str) -> None:
         """Restart, pause, resume or kill the server *uid*."""
@@ -119,6 +134,14 @@ class _LabControlledServers(ChildServers):
             return f"{uid} has not answered yet; see below what it is doing."
 
     # -- helpers -----------------------------------------------------------------------------------
+
+    def _fetch_status(self, uid: str) -> None:
+        targets = TargetServers.from_config(self._config, REQUEST_TIMEOUT_SECONDS, uid)
+        try:
+            with targets.client() as client:
+                self._statuses[uid] = client.status(timeout_seconds=REQUEST_TIMEOUT_SECONDS)
+        except ClientError:
+            self._statuses[uid] = None
 
     def _set_value(self, uid: str, value: str) -> str:
         # The options for a client that contacts only this server.

@@ -1,54 +1,32 @@
-"""What the card of each server shows: the state that the server's events have reported so far."""
+"""What the card of each server shows: a summary of the server's last status."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Self
 
-from multipaxos.machines.register import Register
-from multipaxos.trace import TraceEvent
-from multipaxos.trace.descriptions.values import brief_state, describe_value
-
-DECISION_KINDS = ("resolved", "learned")
+from multipaxos.trace.descriptions.values import brief_state
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Card:
-    """The state of one server. A trace does not report the value that a server starts with."""
+    """The state of one server. The card is blank until the server has learned a link."""
 
     link: int | None = None
     """The link that the server is working on."""
     value: str = ""
-    """The last write that it has applied, or the state that it has caught up to."""
+    """The server's value, or the number of its keys."""
     is_master: bool = False
 
-    def update(self, event: TraceEvent) -> None:
-        """Apply the next *event* of this server."""
-        fields: Mapping[str, Any] = event.fields
-        match event.kind:
-            case "lease began":
-                self.is_master = True
-            case "lease ended" | "started" | "crashed":
-                self.is_master = False
-            case "saved" | "members":
-                self.link = fields["instance"]
-            case "caught up":
-                self.link = fields["instance"]
-                self.value = brief_state(fields["value"])
-            case kind if kind in DECISION_KINDS:
-                self.link = fields["instance"] + 1
-                self.value = _describe_last_write(fields["link"]) or self.value
-
-
-def _describe_last_write(link: Any) -> str | None:
-    match link:
-        case {"type": "Founding"}:
-            return "no value yet"
-        case {"type": "Updates", "updates": updates}:
-            writes = [update for update in updates if _is_write(update["command"])]
-            return describe_value({**link, "updates": writes[-1:]}) if writes else None
-    return None
-
-
-def _is_write(command: list[str]) -> bool:
-    # A register knows the reads of both built-in state machines.
-    return command[0] != "MULTIPAXOS" and not Register().is_read(tuple(command))
+    @classmethod
+    def from_status(cls, status: Mapping[str, Any]) -> Self:
+        """Return the card of a server whose reply to ``MULTIPAXOS STATUS`` is *status*."""
+        newest_link = status["link"]
+        if newest_link < 0:
+            return cls()
+        value = status["value"]
+        lease = status["lease"]
+        return cls(
+            link=newest_link + 1,
+            value=value if value and status["has_keys"] else brief_state(value),
+            is_master=lease is not None and lease["kind"] == "held",
+        )

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Protocol
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.diagram.trace_merge import infer_choices_if_absent
-from multipaxos.instruments.lab.live.cards import DECISION_KINDS, Card
+from multipaxos.instruments.lab.live.cards import Card
 from multipaxos.instruments.lab.live.stream import EventStream
 from multipaxos.instruments.lab.run_json import RunJson, trace_to_json
 from multipaxos.runtime.peers.faults import NetworkFaults, faults_from_json
@@ -21,6 +21,7 @@ TOLD_MAX = 2_000
 """Maximum events per response; the page asks again for the rest."""
 
 VALUE_LENGTH_MAX = 1_000
+DECISION_KINDS = ("resolved", "learned")
 STOP_EVENT_KINDS = ("crashed", "halted", "stopped", "paused")
 START_EVENT_KINDS = ("started", "resumed")
 
@@ -52,6 +53,9 @@ class Processes(Protocol):
 
     def state(self, uid: str) -> str:
         """Return ``up``, ``down`` or ``paused``."""
+
+    def status(self, uid: str) -> Mapping[str, Any] | None:
+        """Return the newest status of *uid* without blocking; None if it does not answer."""
 
     def strike(self, action: str, uid: str) -> None:
         """Kill, restart, pause or resume the process of *uid*."""
@@ -86,6 +90,7 @@ class LiveCluster:
         with self._lock:
             stream = self._stream
             self._poll()
+            self._update_cards()
             # A newly opened page starts with the events around the newest link.
             requested = number or self._newest_decision_index - TOLD_MAX // 2
             first = min(max(requested, stream.oldest_index), stream.total_count)
@@ -144,12 +149,17 @@ class LiveCluster:
     def _poll(self) -> None:
         first_index = self._stream.total_count
         for index, event in enumerate(self._stream.poll(), start=first_index):
-            card = self._cards.get(event.server)
-            if card is None:
-                continue
-            card.update(event)
             if event.kind in DECISION_KINDS:
                 self._newest_decision_index = index
+
+    def _update_cards(self) -> None:
+        for uid in self.uids:
+            status = self._processes.status(uid)
+            if status is None:
+                # A silent server keeps its value, but its lease expires.
+                self._cards[uid] = replace(self._cards[uid], is_master=False)
+            else:
+                self._cards[uid] = Card.from_status(status)
 
     def _validate_server(self, server: str) -> str:
         if server not in self.uids:
