@@ -138,6 +138,17 @@ def test_the_cards_show_the_value_after_a_restart(
         wait_for_cards(page, '"kept"')
 
 
+def test_why_explains_the_newest_decision_while_the_page_follows(cluster_page: Page) -> None:
+    write_value(cluster_page, "A", "explained")
+
+    cluster_page.click("#tab-why")
+
+    cluster_page.wait(lambda: "explained" in cluster_page.text("#panel-why h2"), "the decision")
+    assert "chosen" in cluster_page.text("#panel-why h2")
+    assert "This is the newest decision." in cluster_page.text("#panel-why")
+    cluster_page.click("#tab-live")
+
+
 def test_a_crash_from_before_the_picture_is_not_drawn(cluster_page: Page) -> None:
     write_value(cluster_page, "A", "with C")
     apply_action(cluster_page, "C", "kill", "down")

@@ -34,6 +34,10 @@ export function whyFacts(state) {
     const last = payload.events.slice(0, state.at).findLastIndex(told);
     return { event: Math.max(0, last), server: selection.uid };
   }
+  // The last step of a running cluster is usually a routine message, so explain its newest decision instead.
+  const isFollowing = !selection && payload.source === "live" && state.at >= payload.events.length;
+  const newest = isFollowing && payload.decisions.at(-1);
+  if (newest) return { event: newest.event, decision: newest, isNewest: true };
   const wanted = selection?.kind === "event" ? selection.index : whyDecider(payload, state.at);
   const event = Math.min(payload.events.length - 1, Math.max(0, wanted));
   return {

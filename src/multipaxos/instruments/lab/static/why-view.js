@@ -111,6 +111,7 @@ function whyNodes(state, actions) {
   const { decision, proposal, violation } = facts;
   const said = payload.said[facts.event] ?? "";
   const isAtHand = !state.selection;
+  const reason = facts.isNewest ? "This is the newest decision." : "This decided the last step.";
   return [
     facts.server ? whyServerNode(facts.server, state) : null,
     whyMeta(payload.events[facts.event], facts.event, payload.events),
@@ -124,7 +125,7 @@ function whyNodes(state, actions) {
     isAtHand
       ? domNode("p", {
           class: "why-hint dim",
-          text: "This decided the last step. Select anything in the pictures to ask about it.",
+          text: `${reason} Select anything in the pictures to ask about it.`,
         })
       : null,
   ].filter(Boolean);
