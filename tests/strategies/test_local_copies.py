@@ -15,11 +15,12 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.machines import find_machine
-from multipaxos.machines.keyspace.copy_rule import switch_on_command
+from multipaxos.machines.keyspace.copy_rule import copied_databases, switch_on_command
 from multipaxos.machines.keyspace.databases import append_database, qualify_key
 from multipaxos.speed.local_copies import (
     LEASE_SECONDS,
     RENEWAL_SECONDS,
+    CopyLeaseGranted,
     FenceRaised,
     LocalCopies,
 )
@@ -34,10 +35,10 @@ AT_ONCE = 0.1
 class Rig:
     """A cluster with a master, whose servers all want copies of database 15."""
 
-    def __init__(self, uids="ABC", *, is_allowed=True, **options):
+    def __init__(self, uids="ABC", *, is_allowed=True, strategies=STRATEGIES, **options):
         machine = find_machine("dictionary")
         cluster = self.cluster = SimulatedCluster(
-            uids, strategies=STRATEGIES, machine=machine, founded=True, audited=True, **options
+            uids, strategies=strategies, machine=machine, founded=True, audited=True, **options
         )
         self.checker = CopyChecker({uid: each.clock.peek for uid, each in cluster.servers.items()})
         self.reports: dict[str, CopyReport] = {}
@@ -341,6 +342,54 @@ def test_a_withdrawn_request_is_forgotten():
     server.driver.run(server.replica.withdraw_update, call.request_id)
 
     assert server.replica._unanswered == {}
+
+
+def test_a_grant_to_an_earlier_process_is_ignored():
+    rig = Rig()
+    rig.cut_off(rig.other)
+    rig.cluster.run_for(1)
+    holder = rig.cluster.servers[rig.other]
+    grant = CopyLeaseGranted(holder="earlier", sent_at=holder.clock.peek())
+
+    for uid in (rig.master, rig.follower):
+        holder.driver.receive(rig.cluster.servers[uid].replica.envelope_to(rig.other, grant))
+
+    assert rig.other not in rig.users_of_copies()
+
+
+def test_a_restarted_holder_does_not_answer_for_its_earlier_process():
+    """The earlier process's table may still be in use."""
+    rig = Rig(settings=Settings(rejoin_seconds=0.01))
+    rig.holders.discard(rig.other)
+    rig.cluster.crash(rig.other)
+    rig.cluster.start(rig.other)
+
+    assert rig.write(rig.master) > AT_ONCE
+    assert rig.cluster.servers[rig.other].replica.peers_without_grant() == []
+
+
+def test_a_server_stops_only_after_its_waiting_answers():
+    rig = Rig()
+    rig.cut_off(rig.other)
+    master = rig.cluster.servers[rig.master].replica
+    call = rig.cluster.submit(rig.master, append_database(("SET", "key", "new"), 15))
+
+    rig.cluster.run_for(AT_ONCE)
+    assert not master.queue
+    assert not master.is_ready_to_stop
+    rig.cluster.run_for(LEASE_SECONDS)
+    assert call.answered
+    assert master.is_ready_to_stop
+
+
+def test_copies_work_without_the_expiry_of_keys():
+    strategies = strategy_names(master=True, without=["expiry"], extra=["local-copies"])
+
+    assert Rig(strategies=strategies).users_of_copies() == set("ABC")
+
+
+def test_a_state_without_keys_allows_no_copies():
+    assert copied_databases("a single value") == frozenset()
 
 
 def test_the_checker_notices_a_write_that_does_not_wait(monkeypatch):

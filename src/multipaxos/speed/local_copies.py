@@ -325,9 +325,8 @@ class LocalCopies(SpeedHooks):
 
     def timeout_copy_reminder(self) -> None:
         """Ask the holders that answers wait for to raise their fences."""
-        if self._waiting_answers:
-            self._remind_holders(self.outbox)
-            self.set_timer(REMINDER_TIMER, REMINDER_SECONDS)
+        self._remind_holders(self.outbox)
+        self.set_timer(REMINDER_TIMER, REMINDER_SECONDS)  # The last answer cancels the timer.
 
     def _delay_answers(self, outbox: Outbox) -> None:
         """Take the answers to writes of copied keys out of *outbox*, and add those that are due."""
