@@ -118,7 +118,6 @@ def test_the_opt_in_and_not_model_checked_strategies_are_pinned() -> None:
         "courtesy",
         "heartbeats",
         "pipelining",
-        "local-copies",
     }
 
 

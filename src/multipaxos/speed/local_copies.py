@@ -118,7 +118,7 @@ class LocalCopies(SpeedHooks):
     from before that write.
     """
 
-    strategy = Strategy("local-copies", is_usual=False, is_explored=False)
+    strategy = Strategy("local-copies", is_usual=False)
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
