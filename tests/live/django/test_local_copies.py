@@ -46,12 +46,15 @@ def is_stale_after(write):
     write()
     new = cache.get("n")
     os.kill(pid, signal.SIGCONT)
+    stored = cache_store.call("GET", cache._name("n", None))
+    assert (stored and int(stored)) != old, "the write has changed nothing"
     return new == old
 
 def evict():
     from django.test import override_settings
     with override_settings(MULTIPAXOS_CACHE_MIB=1e-9):
-        cache_eviction.evict(cache_store)
+        while not cache_eviction.evict(cache_store):  # Its scan may miss the only key.
+            pass
 
 WRITES = dict(
     set=lambda: cache.set("n", 2),
