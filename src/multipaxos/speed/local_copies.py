@@ -14,7 +14,9 @@ link, a holder that has missed it uses its copies for at most one more lease. A 
 know the leases therefore waits for that long. It does so after a start, after a change of the
 members, and for each write while it is no voter.
 
-A voter that lacks this strategy grants nothing, so nobody uses copies.
+A voter that lacks this strategy grants nothing, so nobody uses copies. But a server can wait for
+unknown leases only if it has the strategy and finds the rule. So processes must stop using copies
+before the rule is deleted, or a server starts without the strategy.
 """
 
 from collections.abc import Collection, Iterable
