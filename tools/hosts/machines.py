@@ -54,7 +54,6 @@ def wait_for(what: str, condition: Callable[[], object]) -> None:
 def make_image(folder: Path) -> None:
     """Make the system that all machines start from, and wheels for its Python, once."""
     image = folder / "image"
-    wheels = folder / "wheels"
     key = image / "root/.ssh/id_ed25519"
     if not key.exists():
         shutil.rmtree(image, ignore_errors=True)
@@ -62,11 +61,16 @@ def make_image(folder: Path) -> None:
         key.parent.mkdir(0o700, exist_ok=True)
         run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
     shutil.copy(key.with_suffix(".pub"), key.with_name("authorized_keys"))
-    pip = [folder / "pip/bin/pip", "download", "-qq", "--no-deps", "--dest", wheels]
+    fetch_wheels(folder, CHECKOUT)
+
+
+def fetch_wheels(folder: Path, checkout: Path) -> None:
+    """Add the versions that *checkout* pins to the wheels that the operator's machine can reach."""
+    pip = [folder / "pip/bin/pip", "download", "-qq", "--no-deps", "--dest", folder / "wheels"]
     if not pip[0].exists():
         run(sys.executable, "-m", "venv", folder / "pip")
     for name in ("build", "runtime"):
-        run(*pip, "--python-version=3.11", "-r", CHECKOUT / f"requirements/{name}.txt")
+        run(*pip, "--python-version=3.11", "-r", checkout / f"requirements/{name}.txt")
 
 
 @dataclass(frozen=True)

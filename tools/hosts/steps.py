@@ -19,7 +19,7 @@ from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 
-from tools.hosts.machines import CHECKOUT, WAIT_SECONDS, run, wait_for
+from tools.hosts.machines import CHECKOUT, WAIT_SECONDS, fetch_wheels, run, wait_for
 from tools.hosts.operator import Operator, blocks, manual_commands
 
 LAST_RELEASE = "418bc40b"
@@ -552,6 +552,7 @@ def last_release(operator: Operator) -> None:
     operator.boot("ABCG")
     archive = run("git", "-C", CHECKOUT, "archive", LAST_RELEASE)
     run("tar", "-xC", operator.home / "old", stdin=archive)
+    fetch_wheels(operator.machine.folder, operator.home / "old")
     (*prepare, install, _), download = manual_commands(SETUP_SECTION, operator.home / "old")
     for line in (*prepare, *download, install):
         operator.run(line if line.startswith("export ") else f"cd ~/old; {line}")
