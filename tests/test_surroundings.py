@@ -2,12 +2,16 @@
 
 import json
 import os
+import sys
+from contextlib import ExitStack
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 from tools.surroundings.__main__ import main
 from tools.surroundings.app import load
+from tools.surroundings.deployment import Deployment
+from tools.surroundings.replicas import start_replicas
 from tools.surroundings.report import format_report
 from tools.surroundings.results import Pair, Run, Tally, failures, measure_row
 from tools.surroundings.rows import ROWS
@@ -215,6 +219,21 @@ def test_no_other_row_is_in_force_in_plain_surroundings(name):
     }
 
     assert not ROWS[name].is_in_force(facts)
+
+
+def test_the_program_is_not_rewritten_while_a_replica_may_be_reading_it(tmp_path):
+    program = tmp_path / "app" / "__main__.py"
+
+    def mark_program(name, _arguments):
+        with program.open("a") as file:
+            file.write(f"# {name}\n")
+        return [sys.executable, "-c", ""]
+
+    hosts = SimpleNamespace(command=mark_program)
+    with ExitStack() as cleanup:
+        start_replicas(Deployment(tmp_path, hosts, cleanup, tmp_path, tmp_path, dict(os.environ)))
+
+    assert program.read_text().endswith("# app-0\n# app-1\n# app-2\n")
 
 
 def test_an_unknown_revision_is_refused():

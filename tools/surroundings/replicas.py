@@ -8,7 +8,7 @@ from pathlib import Path
 from signal import SIGKILL, Signals
 from typing import Any
 
-from tools.surroundings.deployment import Deployment
+from tools.surroundings.deployment import NAMES, Deployment
 from tools.surroundings.results import SetupError
 from tools.surroundings.server_log import ServerLog
 
@@ -25,7 +25,6 @@ class Replica:
         self._volume = deployment.volume(name)
         self._log = deployment.directory / f"{name}.log"
         self._volume.mkdir(parents=True, exist_ok=True)
-        shutil.copytree(APP, deployment.project / APP.name, dirs_exist_ok=True)
         command = [*deployment.wrappers.get(name, ()), *deployment.program()]
         with self._log.open("w") as log:
             self._process = subprocess.Popen(  # noqa: S603
@@ -61,3 +60,9 @@ class Replica:
         oldest_first = sorted(self._volume.glob("server.log*"), reverse=True)
         text = "".join(path.read_text("utf-8", errors="replace") for path in oldest_first)
         return ServerLog(text, name=self.name, kill_count=self._kill_count)
+
+
+def start_replicas(deployment: Deployment) -> list[Replica]:
+    """Put the program into the project of the *deployment*, and start it on each host."""
+    shutil.copytree(APP, deployment.project / APP.name)
+    return [Replica(deployment, name) for name in NAMES]

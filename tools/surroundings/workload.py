@@ -9,7 +9,7 @@ from signal import SIGCONT, SIGKILL, SIGSTOP
 import click
 from tools.surroundings.deployment import NAMES, Deployment, plain_deployment
 from tools.surroundings.releases import install
-from tools.surroundings.replicas import Replica
+from tools.surroundings.replicas import Replica, start_replicas
 from tools.surroundings.results import Run, SetupError, Tally
 from tools.surroundings.rows import Row
 
@@ -33,7 +33,7 @@ def run_workload(row: Row, commit: str, directory: Path, seconds: float) -> Run:
         venv = install(commit, has_oldest_dependencies=row.has_oldest_dependencies)
         with plain_deployment(directory, venv) as deployment:
             row.arrange(deployment)
-            replicas = [Replica(deployment, name) for name in NAMES]
+            replicas = start_replicas(deployment)
             _require_in_force(row, deployment, replicas)
             _exercise(replicas, run, seconds)
             row.check_afterwards(deployment)
