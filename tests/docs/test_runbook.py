@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.docs.documents import Block, blocks_in
+from tests.docs.documents import Block, all_blocks, blocks_in
 
 STUB_PROGRAM = """#!/bin/sh
 echo call >>calls
@@ -49,3 +49,18 @@ def test_a_block_stops_at_its_first_failure(block: Block, tmp_path: Path) -> Non
 
     assert numbers
     assert [count_calls(number) for number in numbers] == [*numbers]
+
+
+def test_a_pod_is_deleted_by_a_command_of_its_own() -> None:
+    """
+    Otherwise kubectl may wait forever, for a successor that has taken an object's name.
+
+    See issue 135562 of Kubernetes.
+    """
+    manual = "\n".join(block.text for block in all_blocks())
+    deletions = re.findall(r"kubectl delete ([\w /=-]*\w)", manual)
+    of_pods = [arguments for arguments in deletions if re.search(r"\bpods?\b", arguments)]
+
+    assert of_pods
+    for arguments in of_pods:
+        assert re.fullmatch(r"pod[ /][\w-]+", arguments)

@@ -56,7 +56,14 @@ class Kubernetes(JoinedDeployment):
     @override
     def lose_volumes(self, *replicas: str) -> None:
         self.run(f"/scripts/add-volumes.sh {len(replicas)}")
-        self.run("kubectl delete " + " ".join(f"pvc/data-{name} pod/{name}" for name in replicas))
+        old_uids = {name: self.uid_of(name) for name in replicas}
+        claims_and_pods = " ".join(f"pvc/data-{name} pod/{name}" for name in replicas)
+        # kubectl's own wait can mistake a successor for the deleted object, and then never ends.
+        self.run(f"kubectl delete --wait=false {claims_and_pods}")
+        wait_until(
+            lambda: all(self.uid_of(name) != uid for name, uid in old_uids.items()),
+            "the pods are replaced",
+        )
 
     @override
     def destroy(self) -> None:
@@ -65,7 +72,7 @@ class Kubernetes(JoinedDeployment):
     @override
     def restart_with(self, variable: str, value: str) -> None:
         self.run(f"kubectl set env statefulset/app {variable}={value}")
-        self.run("kubectl delete pods --selector app=hall")
+        self.run("kubectl delete --wait=false pods --selector app=hall")
 
     @override
     def procedure(self, heading: str) -> list[str]:
