@@ -2,6 +2,8 @@
 
 import json
 import os
+import shutil
+import subprocess
 import sys
 from contextlib import ExitStack
 from types import SimpleNamespace
@@ -14,7 +16,7 @@ from tools.surroundings.deployment import Deployment
 from tools.surroundings.replicas import start_replicas
 from tools.surroundings.report import format_report
 from tools.surroundings.results import Pair, Run, Tally, failures, measure_row
-from tools.surroundings.rows import ROWS
+from tools.surroundings.rows import ROWS, ReadOnly
 from tools.surroundings.server_log import ServerLog
 
 
@@ -234,6 +236,21 @@ def test_the_program_is_not_rewritten_while_a_replica_may_be_reading_it(tmp_path
         start_replicas(Deployment(tmp_path, hosts, cleanup, tmp_path, tmp_path, dict(os.environ)))
 
     assert program.read_text().endswith("# app-0\n# app-1\n# app-2\n")
+
+
+def test_the_nameless_user_can_read_but_not_write_in_a_private_folder(tmp_path):
+    """Python and the checkout often lie in root's home."""
+    if not shutil.which("setpriv") or os.geteuid() != 0:
+        pytest.skip("needs root and setpriv")
+    tmp_path.chmod(0o700)
+    library = tmp_path / "library"
+    library.write_text("original")
+    command = [*ReadOnly.AS_USER, "sh", "-c", 'cat "$0"; echo changed >"$0"', library]
+
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert result.stdout == "original"
+    assert library.read_text() == "original"
 
 
 def test_an_unknown_revision_is_refused():

@@ -4,7 +4,6 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -18,7 +17,6 @@ from tools.join_storm.hosts import IPV4_NETWORK, SWITCH
 from tools.surroundings import gvisor
 from tools.surroundings.app.facts import own_cgroup
 from tools.surroundings.deployment import NAMES, Deployment
-from tools.surroundings.releases import ROOT
 from tools.surroundings.results import SetupError
 from typing_extensions import override
 
@@ -197,7 +195,9 @@ class ReadOnly(Row):
     """A read-only root, and a user without a name or home."""
 
     USER_ID = 54321
-    AS_USER = ("setpriv", f"--reuid={USER_ID}", f"--regid={USER_ID}", "--clear-groups")
+    MAY_READ = ("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
+    """Lets the user reach a Python or a checkout in root's home, which is closed to others."""
+    AS_USER = ("setpriv", f"--reuid={USER_ID}", f"--regid={USER_ID}", "--clear-groups", *MAY_READ)
     PROTECT = """
         mount --bind "$0" "$0"
         for folder in / /tmp /var/tmp /dev/shm "$PWD"; do
@@ -209,8 +209,7 @@ class ReadOnly(Row):
 
     @override
     def why_unavailable(self) -> str | None:
-        # The user must be able to reach both Python and the checkout.
-        return _why_fails(*self.AS_USER, sys.executable, "-c", f"open({str(ROOT / 'Makefile')!r})")
+        return _why_fails(*self.AS_USER, "true")
 
     @override
     def arrange(self, deployment: Deployment) -> None:
