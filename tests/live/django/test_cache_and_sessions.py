@@ -108,8 +108,6 @@ assert (sessions.SessionStore("abcdefgh")["who"], cache.get("n")) == ("Ada", 7)
 def test_a_large_value_may_take_longer_than_a_miss(project):
     project.run_script("""
 from multipaxos import UnknownOutcomeError
-from multipaxos.django import cache_requests
-cache_requests.TIMEOUT_SECONDS = 100
 execute = circuit_breaker.breaker.store.execute
 
 def execute_slowly(*command, timeout_seconds=None):

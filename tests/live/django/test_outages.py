@@ -66,7 +66,6 @@ assert client.get("/me").json() == dict(who="Ada")
 )
 def test_once_any_call_has_found_an_outage_no_request_waits(project, first_call):
     project.run_script(f"""
-from multipaxos.django import cache_eviction, cache_lock, cache_requests
 session = sessions.SessionStore()
 session["who"] = "Ada"
 session.save()
