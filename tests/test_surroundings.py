@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -240,8 +239,8 @@ def test_the_program_is_not_rewritten_while_a_replica_may_be_reading_it(tmp_path
 
 def test_the_nameless_user_can_read_but_not_write_in_a_private_folder(tmp_path):
     """Python and the checkout often lie in root's home."""
-    if not shutil.which("setpriv") or os.geteuid() != 0:
-        pytest.skip("needs root and setpriv")
+    if skip_reason := ReadOnly().why_unavailable():
+        pytest.skip(skip_reason)
     tmp_path.chmod(0o700)
     library = tmp_path / "library"
     library.write_text("original")
