@@ -7,6 +7,7 @@ from tests.client.fake_cluster import A, B, C, SocketCluster
 from tests.client.test_coalescing import ADDRESSES
 
 from multipaxos import Value, connect
+from multipaxos.client.recent_reads import RecentReads
 from multipaxos.machines.dictionary import Dictionary
 
 
@@ -21,3 +22,17 @@ def cluster() -> Iterator[SocketCluster]:
 def store(cluster: SocketCluster) -> Iterator[Value]:
     with connect(ADDRESSES, open_socket=cluster.connect, timeout_seconds=200) as store:
         yield store
+
+
+class Clock:
+    """A clock that moves only when a test moves it."""
+
+    seconds = 1000.5
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    """Return the clock by which reads are recent, so that no test depends on its own speed."""
+    clock = Clock()
+    monkeypatch.setattr(RecentReads, "clock", lambda: clock.seconds)
+    return clock

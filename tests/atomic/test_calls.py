@@ -70,7 +70,7 @@ def sent_requests(cluster: SocketCluster, name: str) -> list[list[str]]:
 
 def atomic_incrementer(store: Any) -> Callable[..., Any]:
     """Return an atomic function that increments a key, runs a callback, and returns the count."""
-    counts = ReplicatedDict(store, "", type=int)
+    counts = ReplicatedDict(store, "", type=int, allow_overlap=True)
 
     def add(key: str, callback: Callable[[], object] = int) -> int:
         counts[key] = counts.get(key, 0) + 1
@@ -94,12 +94,12 @@ def atomic_incrementer(store: Any) -> Callable[..., Any]:
     ],
 )
 def test_typed_values_round_trip(store: Value, value_type: Any, value: Any) -> None:
-    values = ReplicatedDict(store, type=value_type)
+    values = ReplicatedDict(store, "dict/", type=value_type)
 
     values["k"] = value
 
     assert store.atomic(values.copy)() == values.copy() == {"k": value}
-    assert [values["k"], values.pop("k"), len(values)] == [value, value, 0]
+    assert [values.get("k"), values.pop("k"), len(values)] == [value, value, 0]
 
 
 @pytest.mark.parametrize("value_type", [Booking, Model])
@@ -116,16 +116,10 @@ def test_a_value_of_the_wrong_type_raises_and_is_left_unchanged(
     assert store.get("seats/7F") == '{"who":7}'
 
 
-def test_a_value_that_json_cannot_keep_gets_a_warning(store: Value) -> None:
-    """JSON has no tuples."""
-    with pytest.warns(UserWarning, match="another value"):
-        ReplicatedDict(store, type=list[Any])["k"] = [(1, 2)]
-
-
 def test_a_secret_is_not_replaced_by_asterisks(store: Value) -> None:
     """Pydantic serializes a SecretStr as asterisks."""
     store.set("k", text := '[{"word":"sesame"}]')
-    rows = ReplicatedDict(store, "", type=list[Secret])
+    rows = ReplicatedDict(store, "", type=list[Secret], allow_overlap=True)
 
     with pytest.raises(ValueError, match="'k' has a secret"):
         store.atomic(lambda: rows["k"].append(Secret(word="")))()
@@ -136,7 +130,7 @@ def test_a_secret_is_not_replaced_by_asterisks(store: Value) -> None:
 def test_changes_in_place_are_written_once(store: Value) -> None:
     """Each attempt copies the arguments, and reading a key twice returns the same object."""
     seats = ReplicatedDict(store, "seats/", type=Booking)
-    untyped = ReplicatedDict(store)
+    untyped = ReplicatedDict(store, "dict/")
 
     @store.atomic
     def book(booking: Booking) -> None:
@@ -149,7 +143,7 @@ def test_changes_in_place_are_written_once(store: Value) -> None:
     book(booking := Booking("Ada"))
     book(booking=booking)
 
-    assert (seats["a"].price, booking.price, untyped["log"]) == (2, 0, ["Ada", "Ada"])
+    assert (seats.get("a").price, booking.price, untyped.get("log")) == (2, 0, ["Ada", "Ada"])
 
 
 def test_an_exception_arrives_as_it_is_and_nothing_is_written(store: Value) -> None:
@@ -167,7 +161,7 @@ def test_an_exception_arrives_as_it_is_and_nothing_is_written(store: Value) -> N
 
 
 def test_an_attempt_that_swallows_the_retry_exception_is_not_committed(store: Value) -> None:
-    counts = ReplicatedDict(store, type=int)
+    counts = ReplicatedDict(store, "dict/", type=int)
     counts["a"] = 5
 
     @store.atomic
@@ -182,7 +176,7 @@ def test_an_attempt_that_swallows_the_retry_exception_is_not_committed(store: Va
 
 
 def test_a_thousand_keys_take_one_read(store: Value, cluster: SocketCluster) -> None:
-    counts = ReplicatedDict(store, "", type=int)
+    counts = ReplicatedDict(store, "", type=int, allow_overlap=True)
     store.set("999", 1)
 
     assert counts.get_many(*map(str, range(1000))) == [None] * 999 + [1]
@@ -192,7 +186,7 @@ def test_a_thousand_keys_take_one_read(store: Value, cluster: SocketCluster) -> 
 
 
 def test_a_random_key_is_written_only_by_the_last_attempt(store: Value) -> None:
-    seats = ReplicatedDict(store, type=Booking)
+    seats = ReplicatedDict(store, "dict/", type=Booking)
 
     store.atomic(lambda: seats.update({uuid4().hex: Booking("Ada")}))()
 
@@ -200,7 +194,7 @@ def test_a_random_key_is_written_only_by_the_last_attempt(store: Value) -> None:
 
 
 def test_a_function_that_reads_a_new_key_in_each_attempt_times_out(store: Value) -> None:
-    seats = ReplicatedDict(store, type=Booking)
+    seats = ReplicatedDict(store, "dict/", type=Booking)
     ticks = iter(range(10**6))
     store._atomic_runner._now = lambda: next(ticks)  # noqa: SLF001 - its clock
 
@@ -209,7 +203,7 @@ def test_a_function_that_reads_a_new_key_in_each_attempt_times_out(store: Value)
 
 
 def test_a_long_value_is_checked_without_sending_it(store: Value, cluster: SocketCluster) -> None:
-    texts = ReplicatedDict(store, "", type=str)
+    texts = ReplicatedDict(store, "", type=str, allow_overlap=True)
     texts["long"] = "é" * 9000
 
     @store.atomic
@@ -254,7 +248,7 @@ def test_a_call_that_loses_every_race_eventually_commits(
 def test_a_call_whose_read_set_keeps_changing_eventually_commits(
     store: Value, cluster: SocketCluster
 ) -> None:
-    counts = ReplicatedDict(store, "", type=int)
+    counts = ReplicatedDict(store, "", type=int, allow_overlap=True)
     competing_values = iter(range(100, 200))
 
     @store.atomic
@@ -276,13 +270,13 @@ def test_threads_on_one_key_lose_no_update(store: Value) -> None:
 
 
 def test_what_cannot_be_atomic_is_refused(store: Value, cluster: SocketCluster) -> None:
-    counts = ReplicatedDict(store, type=int)
+    counts = ReplicatedDict(store, "dict/", type=int)
     add = atomic_incrementer(store)
     with connect(ADDRESSES, open_socket=cluster.connect) as other:
         for forbidden_call, message in (
             (lambda: store.get("a"), "only through a ReplicatedDict"),
             (Counter(store, key="c").add, "only through a ReplicatedDict"),
-            (lambda: ReplicatedDict(other).get("a"), "another store"),
+            (lambda: ReplicatedDict(other, "dict/").get("a"), "another store"),
             (lambda: atomic_incrementer(other)("a"), "another store"),
             (lambda: len(counts), "cannot list or count"),
             (counts.clear, "cannot clear"),
@@ -335,7 +329,7 @@ def test_one_callers_failure_does_not_fail_the_others() -> None:
 
 def test_a_result_that_depends_on_a_refused_write_is_not_returned() -> None:
     async def main(cluster: SocketCluster, store: Any) -> None:
-        read = store.atomic(ReplicatedDict(store, "", type=int).get)
+        read = store.atomic(ReplicatedDict(store, "", type=int, allow_overlap=True).get)
         cluster.servers[A].scripted_replies += [b"", b"-NOPERM no\r\n"] * 2
 
         write_result, read_result = await asyncio.gather(
@@ -363,7 +357,7 @@ def test_a_call_that_always_conflicts_blocks_no_other() -> None:
 
 def test_an_asyncio_function_lists_large_dicts_from_one_snapshot() -> None:
     async def main(_: SocketCluster, store: Any) -> None:
-        a, b = (ReplicatedDict(store, prefix, type=str) for prefix in "ab")
+        a, b = (ReplicatedDict(store, prefix, type=str) for prefix in ("a/", "b/"))
         await store.atomic(lambda: (a.update(x="x" * 100_000), b.update(y="y")))()
 
         assert await store.atomic(lambda: (b["y"], a.keys(), len(b)))() == ("y", {"x"}, 1)
@@ -389,19 +383,19 @@ def test_an_argument_is_not_consumed_by_the_first_attempt(store: Value) -> None:
             drain(keys)
 
 
-def test_a_change_that_json_hides_gets_a_warning(store: Value) -> None:
+def test_a_change_that_json_hides_is_refused(store: Value) -> None:
     secrets = ReplicatedDict(store, "secrets/", type=Secret)
     store.set("secrets/a", '{"word":"old"}')
     store.atomic(lambda: secrets["a"])()
 
-    with pytest.warns(UserWarning, match="'secrets/a' is lost"):
+    with pytest.raises(ValueError, match="'secrets/a' has a secret"):
         store.atomic(lambda: setattr(secrets["a"], "word", pydantic.SecretStr("new")))()
 
 
 @pytest.mark.parametrize("odd", [Path("a"), {(1, 2): 3}, Secret(word="x"), object(), print])
 def test_an_argument_is_copied_whatever_else_it_holds(store: Value, odd: object) -> None:
     """Without a copy, each attempt would change the argument again. Only data is copied."""
-    fees = ReplicatedDict(store, "", type=int)
+    fees = ReplicatedDict(store, "", type=int, allow_overlap=True)
     connection = object()
     fees.update(shipping=5, handling=1)
 

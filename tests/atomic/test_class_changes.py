@@ -32,7 +32,9 @@ class BookingWithMeal:
 
 def typed_dicts(store, *value_types):
     """Return the same dict as each version of the program sees it."""
-    return [ReplicatedDict(store, "", type=value_type) for value_type in value_types]
+    return [
+        ReplicatedDict(store, "", type=value_type, allow_overlap=True) for value_type in value_types
+    ]
 
 
 def test_an_added_field_has_its_default_and_survives_old_code(store):
@@ -40,7 +42,7 @@ def test_an_added_field_has_its_default_and_survives_old_code(store):
     old["1"] = Booking("Ada")
     new["2"] = BookingWithMeal("Bob", "fish")
 
-    old["2"] = replace(old["2"], who="Robert")
+    old["2"] = replace(old.get("2"), who="Robert")
 
     assert new.copy() == {"1": BookingWithMeal("Ada"), "2": BookingWithMeal("Robert", "fish")}
 
@@ -48,7 +50,7 @@ def test_an_added_field_has_its_default_and_survives_old_code(store):
 def test_a_removed_field_stays_stored_until_it_is_dropped(store):
     old, new = typed_dicts(store, BookingWithMeal, Booking)
     old["1"] = BookingWithMeal("Ada", "fish")
-    new.update({"1": Booking("Ada L."), "2": Booking("Bob")})
+    new.update({"1": replace(new.get("1"), who="Ada L."), "2": Booking("Bob")})
     assert old.copy() == {"1": BookingWithMeal("Ada L.", "fish"), "2": BookingWithMeal("Bob")}
     other = Thread(target=old.update, args=[{"1": BookingWithMeal("Cy", "rice")}])
 
@@ -69,6 +71,7 @@ def test_the_error_says_to_drop_a_field_in_an_atomic_function(store):
     old, new = typed_dicts(store, list[BookingWithMeal], list[Booking])
     old["1"] = [BookingWithMeal("Ada", "fish")]
 
+    assert new.get("1") == [Booking("Ada")]
     with pytest.raises(ValueError, match="deep copy, both in one atomic function"):
         new["1"] = [Booking("Bob")]
 
@@ -88,11 +91,11 @@ def test_a_field_renamed_with_an_alias_keeps_its_stored_name(store, value_type):
     old, new = typed_dicts(store, Booking, value_type)
     old["1"] = Booking("Ada")
 
-    booking = new["1"]
+    booking = new.get("1")
     booking.guest += " L."
     new["1"] = booking
 
-    assert old["1"] == Booking("Ada L.")
+    assert old.get("1") == Booking("Ada L.")
 
 
 def test_old_code_fails_only_on_values_with_a_new_enum_member(store):
@@ -106,18 +109,24 @@ def test_old_code_fails_only_on_values_with_a_new_enum_member(store):
         old["2"]
 
 
-def test_a_new_record_inherits_unknown_fields_unless_the_key_is_deleted_first(store):
+def test_a_new_record_inherits_unknown_fields_only_from_a_value_that_was_read(store):
     old, new = typed_dicts(store, Booking, BookingWithMeal)
-    new.update(dict.fromkeys("12", BookingWithMeal("Ada", "fish")))
+    new.update(
+        dict.fromkeys(["read", "deleted", "unread", "outside"], BookingWithMeal("Ada", "fish"))
+    )
 
     @store.atomic
     def resell():
-        del old["1"]
-        old.update({"1": Booking("Bob"), "2": Booking("Bob")})
+        old.get_many("read", "deleted")
+        del old["deleted"]
+        assert "unread" in old
+        old.update(dict.fromkeys(["read", "deleted", "unread"], Booking("Bob")))
 
     resell()
+    old["outside"] = Booking("Bob")
 
-    assert new.copy() == {"1": BookingWithMeal("Bob"), "2": BookingWithMeal("Bob", "fish")}
+    meals = {key: booking.meal for key, booking in new.copy().items()}
+    assert meals == {"read": "fish", "deleted": "", "unread": "", "outside": ""}
 
 
 def test_a_model_that_allows_extra_fields_keeps_them_itself(store):
@@ -127,9 +136,9 @@ def test_a_model_that_allows_extra_fields_keeps_them_itself(store):
     old, new = typed_dicts(store, list[Open], list[BookingWithMeal])
     new["1"] = [BookingWithMeal("Ada", "fish")]
 
-    old["1"] = [Open(who="Bob"), old["1"][0].model_copy(update={"who": "Ada L."})]
+    old["1"] = [Open(who="Bob"), old.get("1")[0].model_copy(update={"who": "Ada L."})]
 
-    assert new["1"] == [BookingWithMeal("Bob"), BookingWithMeal("Ada L.", "fish")]
+    assert new.get("1") == [BookingWithMeal("Bob"), BookingWithMeal("Ada L.", "fish")]
 
 
 @pytest.mark.slow

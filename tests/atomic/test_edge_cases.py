@@ -90,8 +90,8 @@ def test_a_lost_reply_fails_neither_a_large_read_nor_a_large_commit() -> None:
 
     async def main() -> None:
         store = SimulatedStore()
-        a, b = (ReplicatedDict(store, prefix, type=str) for prefix in "ab")
-        await store.set_many({"a1": f'"{"x" * 100_000}"', "b1": '""'})
+        a, b = (ReplicatedDict(store, prefix, type=str) for prefix in ("a/", "b/"))
+        await store.set_many({"a/1": f'"{"x" * 100_000}"', "b/1": '""'})
         deliveries = iter([Delivery.RESENT] * 4)
         store.delivery_for = lambda _: next(deliveries, Delivery.ANSWERED)
 
@@ -134,7 +134,7 @@ class StructCart(msgspec.Struct, gc=False):
 @pytest.mark.parametrize("value_type", [Cart, ModelCart, StructCart])
 def test_an_argument_is_copied_although_it_holds_a_lock(store: Value, value_type: type) -> None:
     """Without a copy, the aborted attempts would empty the cart."""
-    ordered = ReplicatedDict(store, "", type=int)
+    ordered = ReplicatedDict(store, "", type=int, allow_overlap=True)
     cart = value_type(articles=["lamp", "desk"])
 
     @store.atomic
@@ -189,7 +189,7 @@ async def stream() -> Any:
 )
 def test_a_lazy_result_is_refused(store: Value, lazy: Callable[[Any], object]) -> None:
     """A lazy result would read the dict after the transaction has ended."""
-    counts = ReplicatedDict(store, type=int)
+    counts = ReplicatedDict(store, "dict/", type=int)
 
     with pytest.raises(TypeError, match="cannot return a lazy"):
         store.atomic(lambda: (counts.update(a=1), lazy(counts)))()
@@ -292,7 +292,7 @@ def test_a_validator_cannot_write(store: Value) -> None:
             return self
 
     with pytest.raises((TypeError, ValueError), match="may read a dict, but not write"):
-        ReplicatedDict(store, type=Noisy)["a"] = Noisy.model_construct()
+        ReplicatedDict(store, "dict/", type=Noisy)["a"] = Noisy.model_construct()
 
 
 def test_frameworks_take_an_atomic_function_for_a_coroutine_function() -> None:
@@ -300,7 +300,7 @@ def test_frameworks_take_an_atomic_function_for_a_coroutine_function() -> None:
         store = SimulatedStore()
         tasks = fastapi.BackgroundTasks()
         app = fastapi.FastAPI()
-        counts = ReplicatedDict(store, "", type=int)
+        counts = ReplicatedDict(store, "", type=int, allow_overlap=True)
 
         class Site:
             @store.atomic
@@ -331,7 +331,7 @@ def test_frameworks_take_an_atomic_function_for_a_coroutine_function() -> None:
 def test_a_watcher_sees_the_writes_of_each_call_in_a_shared_commit() -> None:
     async def main() -> None:
         store = SimulatedStore()
-        orders = ReplicatedDict(store, "", type=str)
+        orders = ReplicatedDict(store, "", type=str, allow_overlap=True)
 
         @store.atomic
         def mark(state: str | None) -> None:
@@ -353,7 +353,7 @@ def test_a_watcher_sees_the_writes_of_each_call_in_a_shared_commit() -> None:
 @pytest.mark.parametrize("value_type", [None, int])
 def test_a_dict_refuses_to_write_a_reservation_key(store: Value, value_type: Any) -> None:
     """An earlier release may have stored such a key, so reading and deleting it still work."""
-    scores = ReplicatedDict(store, "", type=value_type)
+    scores = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     key = reservation_key("ada")
     store.set(key, "1")
 
@@ -394,7 +394,7 @@ def test_an_ordinary_key_named_like_a_reservation_blocks_no_call(
 def test_an_expiry_is_part_of_the_commit(
     store: Value, cluster: SocketCluster, value_type: Any
 ) -> None:
-    values = ReplicatedDict(store, "", type=value_type)
+    values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     store.set_many({"changed": "[]", "same": "[ 1 ]", "assigned": "[]"})
     store.set("kept", "[]", expires_seconds=9)
     links = len(cluster.links)
@@ -410,12 +410,12 @@ def test_an_expiry_is_part_of_the_commit(
     assert change() == [True, True, True, True, False, True]
     assert sum(map(bool, cluster.links[links:])) == 1
     ttls = [*map(store.seconds_left, ("new", "changed", "same", "assigned", "none", "kept"))]
-    assert ttls == [60, 60, 60, float("inf"), None, float("inf")]
+    assert ttls == [60, 60, 60, 60, None, float("inf")]
     assert store.get_many("changed", "same") == ["[1]", "[ 1 ]"]
 
 
 def test_expire_works_outside_a_function_and_refuses_invalid_ttls(store: Value) -> None:
-    values = ReplicatedDict(store, "", type=int)
+    values = ReplicatedDict(store, "", type=int, allow_overlap=True)
     values["k"] = 1
 
     with pytest.raises(ZeroDivisionError):

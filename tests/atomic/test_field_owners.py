@@ -168,12 +168,15 @@ def check_program(store: Value, record_type: Any, seed: int, write_mode: str) ->
     owners = count()
     stored = {key: random_value(rng, owners, 2) for key in KEYS}
     store.set_many({key: json.dumps(msgspec.to_builtins(stored[key])) for key in KEYS})
-    dicts = {prefix: ReplicatedDict(store, prefix, type=record_type) for prefix in ("a", "b", "")}
+    dicts = {
+        prefix: ReplicatedDict(store, prefix, type=record_type, allow_overlap=True)
+        for prefix in ("a", "b", "")
+    }
     expected = {}
     lost = set()
 
     def change() -> dict[str, Any]:
-        editor = RandomEditor({key: dicts[key[0]][key[1:]] for key in KEYS}, stored)
+        editor = RandomEditor({key: dicts[key[0]].get(key[1:]) for key in KEYS}, stored)
         steps = Random(seed)
         for _ in range(steps.randint(1, 6)):
             editor.step(steps, record_type)
@@ -185,17 +188,24 @@ def check_program(store: Value, record_type: Any, seed: int, write_mode: str) ->
         return editor.values
 
     write = dicts[""].update
+
+    def read_and_write(values: dict[str, Any]) -> None:
+        dicts[""].get_many(*KEYS)
+        write(values)
+
     # The edits happen inside a transaction, without one, or before it, to produce its argument.
     write_modes = {
         "inside": store.atomic(lambda: write(change())),
         "outside": lambda: write(change()),
-        "argument": lambda: store.atomic(write)(change()),
+        "argument": lambda: store.atomic(read_and_write)(change()),
     }
     try:
         write_modes[write_mode]()
     except ValueError:
         assert lost, seed
-    assert ReplicatedDict(store, "", type=New).copy() == (stored if lost else expected), seed
+    assert ReplicatedDict(store, "", type=New, allow_overlap=True).copy() == (
+        stored if lost else expected
+    ), seed
     return not lost
 
 
@@ -220,7 +230,7 @@ def assign_at_random(values: Any, seed: int, copy_of: Any) -> None:
     rng = Random(seed)
     for _ in range(8):
         first, second = rng.sample(KEYS, 2)
-        value, other = values[first], values[second]
+        value, other = values.get(first), values.get(second)
         child = get_field(value, "named")["x"]
         other_child = get_field(other, "named")["x"]
         match rng.randrange(4):
@@ -244,7 +254,10 @@ def test_a_copy_inherits_the_unknown_fields_of_the_value_it_replaces(
     store: Value, value_type: Any, *, is_atomic: bool
 ) -> None:
     """Old code leaves the same values as new code, whose copies have all fields."""
-    old, new = (ReplicatedDict(store, "", type=record_type) for record_type in (value_type, New))
+    old, new = (
+        ReplicatedDict(store, "", type=record_type, allow_overlap=True)
+        for record_type in (value_type, New)
+    )
     for seed in range(10):
         expected = {
             key: New(0, {"x": New(0, {}, [], -number)}, [], number)

@@ -26,7 +26,17 @@ from multipaxos.machines.pipelines import STEPWISE_MARKER
 KEYS = "abcd"
 RARE_KEYS = [f"rare {number}" for number in range(SEPARATE_CONDITIONS_MAX + 2)]
 READS = ("get", "has", "follow", "get many", "raise if odd")
-WRITES = ("assign", "assign long", "append", "delete", "create", "create rare", "move", "expire")
+WRITES = (
+    "assign",
+    "assign long",
+    "replace",
+    "append",
+    "delete",
+    "create",
+    "create rare",
+    "move",
+    "expire",
+)
 FAULTS = [delivery for delivery in Delivery if delivery is not Delivery.ANSWERED]
 
 
@@ -40,16 +50,28 @@ class ReferenceDict(dict[str, list[int]]):
     def __init__(self) -> None:
         super().__init__()
         self.expiries: dict[str, int] = {}
-        self.touched: set[str] = set()
-        """The keys that the last program has assigned, deleted or given an expiry."""
+        self.kept_expiries: set[str] = set()
+        """The keys whose stored values the last program has read, or which it has let expire."""
+        self.assigned: set[str] = set()
+
+    def __getitem__(self, key: str) -> list[int]:
+        if key not in self.assigned:
+            self.kept_expiries.add(key)
+        return super().__getitem__(key)
 
     def __setitem__(self, key: str, value: list[int]) -> None:
         super().__setitem__(key, value)
-        self.expiries.pop(key, None)
+        self.assigned.add(key)
+        if key not in self.kept_expiries:
+            self.expiries.pop(key, None)
 
     def __delitem__(self, key: str) -> None:
         super().__delitem__(key)
         self.expiries.pop(key, None)
+        self.kept_expiries.discard(key)
+
+    def get(self, key: str, default: Any = None) -> Any:
+        return self[key] if key in self else default  # noqa: SIM401 - this is get
 
     def get_many(self, *keys: str) -> list[list[int] | None]:
         return [*map(self.get, keys)]
@@ -57,7 +79,7 @@ class ReferenceDict(dict[str, list[int]]):
     def expire(self, key: str, seconds: int) -> bool:
         if key in self:
             self.expiries[key] = seconds
-            self.touched.add(key)
+            self.kept_expiries.add(key)
         return key in self
 
     def execute(self, call: "Call") -> tuple["ReferenceDict", Any]:
@@ -69,9 +91,6 @@ class ReferenceDict(dict[str, list[int]]):
             result = run_program(after, call.program, call.number)
         except OddError:
             return self, OddError
-        for key in after.keys() - after.touched:
-            if after[key] != self.get(key):
-                after.expiries.pop(key, None)
         return after, result
 
 
@@ -109,6 +128,8 @@ def write(values: Any, action: str, key: str, value: list[int]) -> None:
             values[key] = value
         case "assign long":
             values[key] = value + [0] * (COMPARED_CHARACTERS_MAX // 2)
+        case "replace":
+            values[key] = value + values.get(key, [])[:1]
         case "append" if key in values:
             values[key].extend(value)
         case "delete" if key in values:
@@ -193,7 +214,7 @@ class History:
     async def _keep_writing(self, count: int) -> None:
         """Write one key *count* times in a row, so that slower callers must reserve (lock) it."""
         for _ in range(count):
-            await asyncio.wait([self._start(self.stores[0], [("assign", KEYS[0])])])
+            await asyncio.wait([self._start(self.stores[0], [("replace", KEYS[0])])])
 
     def _random_program(self) -> list[tuple[str, str]]:
         rng = self.rng
@@ -308,9 +329,12 @@ def test_many_runs_are_serializable_and_reach_every_outcome() -> None:
             reached[getattr(call.outcome, "__name__", "result")] += 1
         for _, request in (entry for store in history.stores for entry in store.requests):
             # These arguments show a commit shared by several calls, a reservation of keys, a
-            # condition on the hash of a read, and a write with a TTL.
-            reached.update({STEPWISE_MARKER, "SADD", "EXPECT", "PX"}.intersection(request))
+            # condition on the hash of a read, and writes that set or keep a TTL.
+            reached.update(
+                {STEPWISE_MARKER, "SADD", "EXPECT", "PX", "KEEPTTL"}.intersection(request)
+            )
 
     errors = {"OddError", "CancelledError", "UnknownOutcomeError", "RefusedError"}
-    expected = {"result", *errors, "NotReachableError", STEPWISE_MARKER, "SADD", "EXPECT", "PX"}
+    arguments = {STEPWISE_MARKER, "SADD", "EXPECT", "PX", "KEEPTTL"}
+    expected = {"result", *errors, "NotReachableError", *arguments}
     assert {name for name, count in reached.items() if count >= 10} >= expected

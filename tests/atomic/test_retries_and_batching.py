@@ -109,7 +109,7 @@ def test_a_call_reserves_the_contended_key_after_3_conflicts_and_all_keys_after_
     async def main() -> None:
         store = max_backoff_store()
         store.delivery_for = inject_conflicts(store, conflicts=7)
-        counts = ReplicatedDict(store, "", type=int)
+        counts = ReplicatedDict(store, "", type=int, allow_overlap=True)
         store.cluster.run_as_other_client("SET", "quiet", "1")
 
         await store.atomic(lambda: counts.update(n=len(counts.get_many("n", "quiet"))))()
@@ -206,7 +206,7 @@ def test_a_call_keeps_trying_through_an_outage() -> None:
 def test_the_next_batch_reads_a_common_key_at_once() -> None:
     async def main() -> None:
         store = SimulatedStore()
-        counts = ReplicatedDict(store, "", type=int)
+        counts = ReplicatedDict(store, "", type=int, allow_overlap=True)
         both = store.atomic(lambda key: (key in counts, "all" in counts))
 
         for keys in ("ab", "cd", "e", "fg"):
@@ -240,7 +240,10 @@ def test_a_reader_does_not_wait_for_the_commit_of_a_known_writer() -> None:
         writer = asyncio.create_task(atomic_incrementer(store)("n"))
         await asyncio.sleep(10 * LATENCY_SECONDS)
 
-        assert await store.atomic(ReplicatedDict(store, "", type=int).get)("n") == 100
+        assert (
+            await store.atomic(ReplicatedDict(store, "", type=int, allow_overlap=True).get)("n")
+            == 100
+        )
         assert not writer.done()
         assert await writer == 101
 
@@ -276,7 +279,7 @@ def test_a_call_keeps_its_reservation_while_it_reads_further_keys() -> None:
     async def main() -> None:
         store = max_backoff_store()
         store.delivery_for = inject_conflicts(store, conflicts=3)
-        counts = ReplicatedDict(store, "", type=int)
+        counts = ReplicatedDict(store, "", type=int, allow_overlap=True)
 
         await store.atomic(lambda: counts.update(copy=counts.get(str(counts.get("n")), 0)))()
 
@@ -290,7 +293,7 @@ def test_a_call_without_permission_to_read_reservations_still_commits() -> None:
         store = max_backoff_store()
         competing_write = inject_conflicts(store, conflicts=5)
         store.delivery_for = lambda command: (
-            Delivery.REFUSED if "PTTL" in str(command) else competing_write(command)
+            Delivery.REFUSED if '"PTTL"' in str(command) else competing_write(command)
         )
 
         assert await atomic_incrementer(store)("n") == 501
@@ -369,20 +372,15 @@ def test_a_commit_that_reached_no_server_is_not_called_unknown() -> None:
     run_in_virtual_time(main())
 
 
-@pytest.mark.parametrize(
-    "value_type, value, expected_letters",
-    [(int, 1, "w"), (list[int], [1], "rw"), (dict[str, int], {}, "rw")],
-)
-def test_an_assignment_reads_only_what_may_have_unknown_fields(
-    value_type: Any, value: Any, expected_letters: str
-) -> None:
+@pytest.mark.parametrize("value_type, value", [(int, 1), (list[int], [1]), (dict[str, int], {})])
+def test_an_assignment_reads_nothing(value_type: Any, value: Any) -> None:
     async def main() -> None:
         store = SimulatedStore()
-        values = ReplicatedDict(store, "", type=value_type)
+        values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
 
         await store.atomic(values.update)(k=value)
 
-        assert request_letters(store) == expected_letters
+        assert request_letters(store) == "w"
 
     run_in_virtual_time(main())
 
@@ -390,26 +388,11 @@ def test_an_assignment_reads_only_what_may_have_unknown_fields(
 def test_a_call_does_not_read_what_it_has_written() -> None:
     async def main() -> None:
         store = SimulatedStore()
-        counts = ReplicatedDict(store, "", type=int)
+        counts = ReplicatedDict(store, "", type=int, allow_overlap=True)
 
         assert await store.atomic(lambda: (counts.update(k=1), counts["k"]))() == (None, 1)
 
         assert request_letters(store) == "w"
-
-    run_in_virtual_time(main())
-
-
-def test_a_key_that_is_overwritten_is_read_before_it_is_assumed_to_be_new() -> None:
-    """The call finds the key only in its second attempt. Without a read, its commit would fail."""
-
-    async def main() -> None:
-        store = SimulatedStore()
-        lists = ReplicatedDict(store, "", type=list[str])
-        store.cluster.run_as_other_client("MSET", "pointer", '["k"]', "k", "[]")
-
-        await store.atomic(lambda: lists.update({lists["pointer"][0]: ["new"]}))()
-
-        assert request_letters(store) == "rrw"
 
     run_in_virtual_time(main())
 
@@ -449,7 +432,7 @@ def test_a_refusal_of_a_shared_commit_costs_few_requests() -> None:
 def test_a_call_that_needs_no_key_or_only_a_listing_is_not_batched() -> None:
     async def main() -> None:
         store = SimulatedStore()
-        counts = ReplicatedDict(store, "", type=int)
+        counts = ReplicatedDict(store, "", type=int, allow_overlap=True)
 
         assert await store.atomic(abs)(-1) == 1
         assert await asyncio.gather(*(store.atomic(counts.copy)() for _ in "ab")) == [{}, {}]
@@ -480,7 +463,7 @@ def test_a_batch_is_not_committed_if_one_of_its_calls_has_timed_out() -> None:
 
     async def main() -> None:
         store = SimulatedStore()
-        numbers = ReplicatedDict(store, "", type=int)
+        numbers = ReplicatedDict(store, "", type=int, allow_overlap=True)
 
         @store.atomic
         def add(amount: int, seconds: float) -> None:

@@ -89,7 +89,7 @@ def stored_json(store: Value, key: str = "17") -> Any:
 def orders(store: Value) -> ReplicatedDict[Order]:
     """Return the old code's dict, in which the new code has stored an order."""
     store.set("17", json.dumps(ORDER))
-    return ReplicatedDict(store, "", type=Order)  # The key prefix is empty.
+    return ReplicatedDict(store, "", type=Order, allow_overlap=True)  # The key prefix is empty.
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
@@ -115,12 +115,12 @@ def test_unknown_fields_stay_with_their_objects(
     is_atomic: bool,
 ) -> None:
     store.set("17", json.dumps(ORDER))
-    orders = ReplicatedDict(store, "", type=value_type)
+    orders = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
 
     if is_atomic:
         store.atomic(lambda: change(orders["17"]))()
     else:
-        change(order := orders["17"])
+        change(order := orders.get("17"))
         orders["17"] = order
 
     assert stored_json(store) == ORDER | changed
@@ -131,7 +131,7 @@ def test_a_changed_copy_inherits_unknown_fields(
     store: Value, orders: Any, *, is_atomic: bool
 ) -> None:
     def change() -> None:
-        order = orders["17"]
+        order = orders.get("17")
         orders["17"] = replace(order, who="Bob", gift=replace(order.gift, count=2))
 
     (store.atomic(change) if is_atomic else change)()
@@ -177,11 +177,10 @@ def test_a_list_edit_that_makes_field_ownership_ambiguous_is_refused(
     assert stored_json(store) == ORDER
 
 
-def test_a_new_object_inherits_unknown_fields_without_a_read(store: Value, orders: Any) -> None:
-    """A row in SQL keeps its other columns in the same way."""
+def test_a_new_object_inherits_nothing_without_a_read(store: Value, orders: Any) -> None:
     orders["17"] = Order("Bob")
 
-    assert stored_json(store) == ORDER | {"who": "Bob", "lines": [], "gift": None}
+    assert stored_json(store) == {"who": "Bob", "lines": [], "gift": None}
 
 
 def test_a_new_object_inherits_from_the_last_one_assigned(store: Value, orders: Any) -> None:
@@ -199,7 +198,7 @@ def test_a_new_object_inherits_from_the_last_one_assigned(store: Value, orders: 
 
 
 def test_an_object_can_be_changed_and_written_twice(store: Value, orders: Any) -> None:
-    order = orders["17"]
+    order = orders.get("17")
     order.gift = order.lines.pop()
     orders["17"] = order
 
@@ -212,7 +211,7 @@ def test_an_object_can_be_changed_and_written_twice(store: Value, orders: Any) -
 
 def test_equal_elements_can_change_places(store: Value) -> None:
     """The swap is invisible in the fields that the old code knows."""
-    lines = ReplicatedDict(store, "", type=list[Line])
+    lines = ReplicatedDict(store, "", type=list[Line], allow_overlap=True)
     store.set("17", json.dumps(lamps := [LAMP, LAMP | {"colour": "blue"}]))
 
     store.atomic(lambda key: lines[key].reverse())("17")
@@ -220,8 +219,6 @@ def test_equal_elements_can_change_places(store: Value) -> None:
     assert stored_json(store) == lamps[::-1]
 
 
-@pytest.mark.parametrize("value_type", [Order, Any])
-@pytest.mark.filterwarnings("ignore:.*another value")  # The warning about a lossy round trip.
 @pytest.mark.parametrize(
     "read",
     [
@@ -231,18 +228,25 @@ def test_equal_elements_can_change_places(store: Value) -> None:
         lambda orders: next(iter(orders.store.atomic(orders.values)())),
     ],
 )
-def test_every_read_method_preserves_unknown_fields(
-    store: Value, orders: Any, read: Any, value_type: Any
-) -> None:
-    ReplicatedDict(store, "archive/", type=value_type).setdefault("17", read(orders))
+def test_every_read_method_preserves_unknown_fields(store: Value, orders: Any, read: Any) -> None:
+    ReplicatedDict(store, "archive/", type=Order)["17"] = read(orders)
 
     assert stored_json(store, "archive/17") == ORDER
+
+
+def test_setdefault_preserves_the_unknown_fields_of_its_default(store: Value) -> None:
+    seats = ReplicatedDict(store, "seats/", type=Seat)
+    store.set("seats/1", '{"number":1,"deck":2}')
+
+    seats.setdefault("2", seats["1"])
+
+    assert stored_json(store, "seats/2") == {"number": 1, "deck": 2}
 
 
 def test_fields_follow_a_result_into_the_next_call() -> None:
     async def main() -> str:
         store = SimulatedStore()
-        orders = ReplicatedDict(store, "", type=OrderStruct)
+        orders = ReplicatedDict(store, "", type=OrderStruct, allow_overlap=True)
         await store.set("17", json.dumps(ORDER))
         await store.atomic(orders.update)({"18": await store.atomic(orders.pop)("17")})
         return await store.get("18")
@@ -251,14 +255,14 @@ def test_fields_follow_a_result_into_the_next_call() -> None:
 
 
 def test_the_reads_of_other_threads_change_nothing(store: Value) -> None:
-    lines = ReplicatedDict(store, "", type=dict[int, LineStruct])
+    lines = ReplicatedDict(store, "", type=dict[int, LineStruct], allow_overlap=True)
     store.set("17", json.dumps({1: LAMP}))
-    first_read = lines["17"][1]
+    first_read = lines.get("17")[1]
     store.set("17", json.dumps(dict.fromkeys(range(1000), DESK)))
 
     with ThreadPoolExecutor(4) as threads:
-        other_reads = [*threads.map(lines.__getitem__, ["17"] * 25)]
-    lines["17"] = {1: first_read, 2: deepcopy(lines["17"][2])}
+        other_reads = [*threads.map(lines.get, ["17"] * 25)]
+    lines["17"] = {1: first_read, 2: deepcopy(lines.get("17")[2])}
     lines["18"] = {number: value[0] for number, value in enumerate(other_reads)}
 
     assert stored_json(store) == {"1": LAMP, "2": DESK}
@@ -266,7 +270,7 @@ def test_the_reads_of_other_threads_change_nothing(store: Value) -> None:
 
 
 def test_an_object_outlives_its_dict(store: Value, orders: Any) -> None:
-    order = ReplicatedDict(store, "", type=Order)["17"]
+    order = ReplicatedDict(store, "", type=Order, allow_overlap=True).get("17")
     gc.collect()
 
     orders["18"] = order
@@ -285,10 +289,10 @@ class LinkedOrder(Order):
 @pytest.mark.parametrize("is_atomic", [True, False])
 @pytest.mark.parametrize("value_type", [Order, OrderModel, OrderStruct, LinkedOrder])
 def test_discarded_values_are_freed(store: Value, value_type: Any, *, is_atomic: bool) -> None:
-    orders = ReplicatedDict(store, "", type=value_type)
+    orders = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     large = ORDER | {"lines": [LAMP | {"article": "x" * 100_000}]}
     store.set("17", json.dumps(large))
-    read = store.atomic(orders.__getitem__) if is_atomic else orders.__getitem__
+    read = store.atomic(orders.get) if is_atomic else orders.get
     kept = read("17")
     gc.collect()
     ORIGIN_REGISTRY._sweep()  # noqa: SLF001 - an earlier test's many objects have put off the next sweep
@@ -309,7 +313,7 @@ def test_discarded_values_are_freed(store: Value, value_type: Any, *, is_atomic:
 
 def test_nothing_inherits_from_an_object_that_has_moved(store: Value, orders: Any) -> None:
     """The pen is still in the order, so the copy of the desk is not wrapped."""
-    order = orders["17"]
+    order = orders.get("17")
     order.lines.append(order.gift)
     order.gift = replace(order.lines[1])
 
@@ -319,18 +323,25 @@ def test_nothing_inherits_from_an_object_that_has_moved(store: Value, orders: An
 
 
 def test_one_new_object_inherits_at_each_key_separately(store: Value) -> None:
-    lines = ReplicatedDict(store, "", type=Line)
+    lines = ReplicatedDict(store, "", type=Line, allow_overlap=True)
     new = Line("new")
     store.set_many({"1": json.dumps(LAMP), "2": json.dumps(DESK)})
 
+    @store.atomic
+    def replace_both() -> Line:
+        lines.get_many("1", "2")
+        lines.update({"1": new, "2": new})
+        return lines["1"]
+
+    lines.get("1")
     lines["1"] = new
-    store.atomic(lambda: lines.update({"1": new, "2": new}) or lines["1"])()
+    replace_both()
 
     assert [stored_json(store, key)["colour"] for key in "12"] == ["red", "oak"]
 
 
 def test_an_element_that_was_written_is_no_longer_new(store: Value, orders: Any) -> None:
-    order = orders["17"]
+    order = orders.get("17")
     order.lines.append(Line("new"))
     orders["17"] = order
 
@@ -391,10 +402,10 @@ RENAMED = [{"item": "lamp", "colour": "red"}, {"item": "desk", "colour": "oak"}]
 def test_decoding_may_normalise_and_migrate(
     store: Value, value_type: Any, before: Any, after: Any
 ) -> None:
-    values = ReplicatedDict(store, "", type=value_type)
+    values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     store.set("17", json.dumps(before))
 
-    values["17"] = values["17"]
+    values["17"] = values.get("17")
 
     assert stored_json(store) == after
 
@@ -415,16 +426,18 @@ def test_changed_elements_out_of_order_are_refused(
     store: Value, value_type: Any, change: Any, before: Any
 ) -> None:
     """Neither position nor content shows which element an unknown field belongs to."""
-    values = ReplicatedDict(store, "", type=Annotated[value_type, pydantic.AfterValidator(change)])
+    values = ReplicatedDict(
+        store, "", type=Annotated[value_type, pydantic.AfterValidator(change)], allow_overlap=True
+    )
     store.set("17", json.dumps(before))
 
     with pytest.raises(ValueError, match=r"colour.*unclear"):
-        values["17"] = values["17"]
+        values["17"] = values.get("17")
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
 def test_fields_can_be_dropped_on_purpose(store: Value, orders: Any, *, is_atomic: bool) -> None:
-    expected = msgspec.to_builtins(orders["17"])
+    expected = msgspec.to_builtins(orders.get("17"))
 
     def change() -> None:
         orders["17"] = deepcopy(orders.pop("17"))
@@ -435,10 +448,9 @@ def test_fields_can_be_dropped_on_purpose(store: Value, orders: Any, *, is_atomi
 
 
 class User(pydantic.BaseModel):
-    """A model whose ``role`` has replaced ``is_admin``. Each decoding changes ``drawn``."""
+    """A model whose ``role`` has replaced ``is_admin``."""
 
     role: str = "guest"
-    drawn: int = 0
 
     @pydantic.model_validator(mode="before")
     @classmethod
@@ -446,23 +458,19 @@ class User(pydantic.BaseModel):
         if raw.get("is_admin") and raw.get("role") == "banned":
             raise ValueError("an administrator cannot be banned")
         role = {"role": "admin"} if raw.get("is_admin") else {}
-        return raw | role | {"drawn": next(NUMBERS)}
+        return raw | role
 
 
-NUMBERS = count()
-
-
-@pytest.mark.filterwarnings("ignore:.*another value")
 @pytest.mark.parametrize("role, flags", [("guest", [None, True]), ("banned", [None, None])])
 def test_a_field_that_would_change_the_value_is_left_out(
     store: Value, role: str, flags: Any
 ) -> None:
-    users = ReplicatedDict(store, "", type=list[User])
+    users = ReplicatedDict(store, "", type=list[User], allow_overlap=True)
     store.set("17", json.dumps([{"role": "admin", "is_admin": True, "age": age} for age in (1, 2)]))
 
     store.atomic(lambda: setattr(users["17"][0], "role", role))()
 
-    assert [user.role for user in users["17"]] == [role, "admin"]
+    assert [user.role for user in users.get("17")] == [role, "admin"]
     assert [user.get("is_admin") for user in stored_json(store)] == flags
     assert [user["age"] for user in stored_json(store)] == [1, 2]
 
@@ -499,7 +507,7 @@ def test_only_unknown_fields_are_kept_and_exactly(
     store: Value, value_type: Any, before: str, after: str | None
 ) -> None:
     """A known field may be left out because it has its default."""
-    values = ReplicatedDict(store, "", type=value_type)
+    values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     store.set("k", before)
 
     store.atomic(lambda: values["k"] and values.update(k=value_type(who="Bob")))()
@@ -533,9 +541,9 @@ def seats_json(numbers: Any) -> list[dict[str, int]]:
     ],
 )
 def test_a_field_never_goes_to_another_element(store: Value, value_type: Any) -> None:
-    values = ReplicatedDict(store, "", type=value_type)
+    values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     store.set("17", json.dumps(seats_json(range(20, 0, -1))))
-    seats = values["17"]
+    seats = values.get("17")
 
     with pytest.raises(ValueError, match="may be a copy"):
         values["17"] = type(seats)(map(replace, sorted_by_number(seats)[1:]))
@@ -555,7 +563,7 @@ def test_elements_that_cannot_be_matched_to_their_json_are_refused(
     store: Value, value_type: Any, seats: Any
 ) -> None:
     """A set has merged two elements, or a serializer writes them in another order."""
-    values = ReplicatedDict(store, "", type=value_type)
+    values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     store.set("17", json.dumps(seats))
 
     with pytest.raises(ValueError, match="would drop"):
@@ -565,7 +573,7 @@ def test_elements_that_cannot_be_matched_to_their_json_are_refused(
 def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Value) -> None:
     """The serializer hides the elements, but the list begins like the list that it replaces."""
     value_type = Annotated[set[Seat], pydantic.PlainSerializer(sorted_by_number)]
-    values = ReplicatedDict(store, "", type=value_type)
+    values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     store.set("17", json.dumps(seats_json(range(19, -1, -1))))
 
     store.atomic(lambda: values["17"].add(Seat(99)))()
@@ -573,7 +581,6 @@ def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Value) ->
     assert stored_json(store) == [*seats_json(range(20)), {"number": 99}]
 
 
-@pytest.mark.filterwarnings("ignore:.*another value")
 @pytest.mark.parametrize(
     "value_type, change",
     [
@@ -593,7 +600,7 @@ def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Value) ->
 def test_cost_is_linear_in_the_size_of_the_value(
     store: Value, value_type: Any, change: Any
 ) -> None:
-    values = ReplicatedDict(store, "", type=value_type)
+    values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
 
     def calls(size: int) -> int:
         seats = [seat | {"is_admin": True} for seat in seats_json(range(size))]
@@ -615,26 +622,27 @@ def test_cost_is_linear_in_the_size_of_the_value(
 def test_a_new_value_with_a_field_that_the_type_lacks_is_refused(store: Value) -> None:
     """The extra field is probably a typo."""
     with pytest.raises(ValueError, match=r"would drop `\$.prize`.*does not fit the type$"):
-        ReplicatedDict(store, type=Sparse)["k"] = {"who": "Bob", "prize": 1}
+        ReplicatedDict(store, "dict/", type=Sparse)["k"] = {"who": "Bob", "prize": 1}
 
 
 def test_an_object_cannot_bring_its_fields_into_a_class_that_forbids_them(store: Value) -> None:
-    class Closed(msgspec.Struct, forbid_unknown_fields=True):
+    @pydantic.with_config(extra="forbid")
+    class Closed(TypedDict):
         who: str
 
-    rows = ReplicatedDict(store, "", type=Row)
-    closed = ReplicatedDict(store, "closed/", type=Closed)
+    rows = ReplicatedDict(store, "", type=Row, allow_overlap=True)
+    closed = ReplicatedDict(store, "closed/", type=Annotated[Closed, pydantic.Field()])
     store.set("k", '{"who":"Ada","paid":true}')
 
-    with pytest.warns(UserWarning, match="another value"), pytest.raises(ValueError, match="paid"):
+    with pytest.raises(ValueError, match="paid"):
         store.atomic(lambda: closed.update(k=rows["k"]))()
 
 
 @pytest.fixture
 def lines(store):
     """Return the old code's dict of a lamp and a desk."""
-    ReplicatedDict(store, "").update(a=LAMP, b=DESK)
-    return ReplicatedDict(store, "", type=Line)
+    ReplicatedDict(store, "", allow_overlap=True).update(a=LAMP, b=DESK)
+    return ReplicatedDict(store, "", type=Line, allow_overlap=True)
 
 
 def test_a_shared_constant_carries_no_unknown_fields_between_keys(store, lines):
@@ -644,6 +652,7 @@ def test_a_shared_constant_carries_no_unknown_fields_between_keys(store, lines):
     @store.atomic
     def reset(keys):
         for key in keys:
+            lines.get(key)
             lines[key] = constant
             line = lines[key]
         return line
@@ -674,7 +683,7 @@ def test_an_object_keeps_its_fields_however_it_leaves_a_function(store, lines, r
 
 
 def test_copies_of_a_list_can_grow_again_and_again(store, orders):
-    order = orders["17"]
+    order = orders.get("17")
     for _ in range(3):
         orders["17"] = order = replace(order, lines=[Line(**NEW_LINE), *order.lines])
 
@@ -686,11 +695,11 @@ def test_copies_of_a_list_can_grow_again_and_again(store, orders):
 def test_a_deep_copy_is_saved_again_and_again(store, value_type, is_atomic):
     """The copied list begins like the list that it replaces, so elements inherit by position."""
     store.set("17", json.dumps(ORDER))
-    orders = ReplicatedDict(store, "", type=value_type)
+    orders = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
 
     def change():
         for _ in range(3):
-            order = deepcopy(orders["17"])
+            order = deepcopy(orders.get("17"))
             order.lines.append(type(order.gift)(**NEW_LINE))
             orders["17"] = order
             orders["17"] = order
@@ -701,7 +710,7 @@ def test_a_deep_copy_is_saved_again_and_again(store, value_type, is_atomic):
 
 
 def test_a_copied_list_is_compared_with_the_last_write(store, orders):
-    order = orders["17"]
+    order = orders.get("17")
     order.lines.reverse()
     orders["17"] = order
 
@@ -713,7 +722,7 @@ def test_a_copied_list_is_compared_with_the_last_write(store, orders):
 
 def test_an_equal_element_in_the_same_list_is_no_copy(store):
     store.set_many({"todo": json.dumps([LAMP]), "done": "[]"})
-    lists = ReplicatedDict(store, "", type=list[Line])
+    lists = ReplicatedDict(store, "", type=list[Line], allow_overlap=True)
 
     @store.atomic
     def repeat():
@@ -734,9 +743,9 @@ def test_a_copy_is_recognized_although_its_sets_have_another_order(store):
         tags: set[int]
 
     store.set("key", '[{"tags": [7, 15], "colour": "red"}]')
-    lists = ReplicatedDict(store, "", type=list[Tagged])
+    lists = ReplicatedDict(store, "", type=list[Tagged], allow_overlap=True)
 
-    lists["key"] = deepcopy(lists["key"])
+    lists["key"] = deepcopy(lists.get("key"))
 
     assert "colour" in store.get("key")
 
@@ -745,6 +754,7 @@ def test_a_shared_list_carries_no_unknown_fields_between_keys(store, orders):
     constant = [Line("lamp"), Line("desk")]
 
     for key in ("17", "18"):
+        orders.get(key)
         orders[key] = Order("Ada", constant)
 
     assert stored_json(store)["lines"] == [LAMP, DESK]
@@ -793,7 +803,7 @@ def pruning_model(value_type):
     "value_type", [dict, Any, dict[str, Any], dict[str, Line] | None, Mapping[str, Article]]
 )
 def test_pruned_entries_do_not_come_back(store, pruning, value_type, kept):
-    accounts = ReplicatedDict(store, "", type=list[pruning(value_type)])
+    accounts = ReplicatedDict(store, "", type=list[pruning(value_type)], allow_overlap=True)
     tokens = dict.fromkeys(kept, LAMP)
     store.set("17", json.dumps([{"tokens": {"expired": DESK} | tokens, "last": PEN}]))
 

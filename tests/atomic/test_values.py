@@ -4,11 +4,15 @@ import json
 import threading
 import time
 import warnings
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from decimal import Decimal
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Any, Generic, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from zoneinfo import ZoneInfo
 
 import attrs
 import msgspec
@@ -53,19 +57,113 @@ class Incomparable:
 
 @pytest.mark.parametrize("value_type", [ComparedByIdentity, AlwaysEqual, Incomparable])
 def test_values_are_compared_by_their_fields(store: Value, value_type: Any) -> None:
-    values = ReplicatedDict(store, type=value_type)
+    values = ReplicatedDict(store, "dict/", type=value_type)
 
     values["k"] = value_type([1, {"a": 2.5}])
     store.atomic(lambda: values["k"].value[0])()
-    with pytest.warns(UserWarning, match="another value"):
-        values["k"] = value_type((1, 2))
-    with pytest.warns(UserWarning, match="is lost"):
-        store.atomic(lambda: setattr(values["k"], "value", (1, 2)))()
+    with pytest.raises(ValueError, match=r"the set at `\$.value` would become list"):
+        values["k"] = value_type({1, 2})
+    values["k"] = value_type(["1"])
+    with pytest.raises(ValueError, match=r"the Decimal at `\$.value\[0\]` would become str"):
+        store.atomic(lambda: setattr(values["k"], "value", [Decimal(1)]))()
+
+
+class Price(BaseModel):
+    cents: Annotated[int, pydantic.AfterValidator(lambda euros: euros * 100)]
+
+
+class User(BaseModel):
+    is_banned: bool = Field(default=False, exclude=True)
+
+
+@pytest.mark.parametrize("is_atomic", [True, False])
+@pytest.mark.parametrize(
+    "value_type, value, explanation",
+    [
+        (Price, Price(cents=12), r"int at `\$.cents` would change.*no validator"),
+        (list[User], [User(is_banned=True)], r"`\$\[0\].is_banned` would change.*exclude"),
+        (
+            dict[str, Any],
+            {"total": Decimal("9.90")},
+            r"Decimal at `\$\['total'\]` would become str",
+        ),
+        (Any, {1: "a"}, "declare the type of a dict's keys"),
+        (float | None, float("inf"), "no infinity"),
+        (ComparedByIdentity, {"value": 1}, "dict at `\\$` would become ComparedByIdentity"),
+        (dict[str, list[int]], defaultdict(list), "defaultdict.*default"),
+        (dict[str, int], Counter("ab"), "Counter.*default"),
+        (None, [defaultdict(list)], "defaultdict.*default"),
+        (Annotated[deque[int], Field()], deque([1], maxlen=3), "maxlen"),
+        (Annotated[defaultdict[str, int], Field()], defaultdict(lambda: 7), "default"),
+    ],
+)
+def test_a_value_that_would_come_back_as_another_is_refused(
+    store: Value, value_type: Any, value: Any, explanation: str, *, is_atomic: bool
+) -> None:
+    values = ReplicatedDict(store, "values/", type=value_type)
+
+    def assign() -> None:
+        values["k"] = value
+
+    with pytest.raises(ValueError, match=f"'values/k'.*{explanation}"):
+        (store.atomic(assign) if is_atomic else assign)()
+
+    assert store.size() == 0
+
+
+class Markup(str):
+    """Like a rendered template, which stays marked if it is converted with ``str``."""
+
+    __slots__ = ()
+
+    def __str__(self) -> str:
+        return self
+
+
+class Moment(datetime):
+    pass
+
+
+class Celsius(float):
+    pass
+
+
+class Id(int):
+    pass
+
+
+BERLIN_TWICE = datetime(2031, 10, 26, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+"""A time of day that occurs twice, because summer time ends."""
+
+
+@pytest.mark.parametrize(
+    "value_type, value, expected",
+    [
+        (list[int], (1, 2), [1, 2]),
+        (Any, {"at": (1, 2)}, {"at": [1, 2]}),
+        (None, {"at": (1, 2)}, {"at": [1, 2]}),
+        (datetime, BERLIN_TWICE, datetime(2031, 10, 26, 1, 30, tzinfo=UTC)),
+        (datetime, Moment(2031, 1, 5, tzinfo=UTC), datetime(2031, 1, 5, tzinfo=UTC)),
+        (str, Markup("<b>"), "<b>"),
+        (set[str], {StrEnum("Letter", "A").A, "b"}, {"a", "b"}),
+        (dict[str, Any], {Markup("a"): [Celsius(1.5), Id(7)]}, {"a": [1.5, 7]}),
+        (Annotated[list[str], Field()], [Markup("<b>")], ["<b>"]),
+        (Annotated[defaultdict[str, int], Field()], defaultdict(int, a=1), {"a": 1}),
+    ],
+)
+def test_a_harmless_change_is_accepted(
+    store: Value, value_type: Any, value: Any, expected: Any
+) -> None:
+    values = ReplicatedDict(store, "values/", type=value_type)
+
+    values["k"] = value
+
+    assert values.get("k") == expected
 
 
 def test_a_secret_is_noticed_in_a_model_that_is_never_equal(store: Value) -> None:
     with pytest.raises(ValueError, match="has a secret"):
-        ReplicatedDict(store, type=list[Login])["k"] = [Login(token="t0k3n")]
+        ReplicatedDict(store, "dict/", type=list[Login])["k"] = [Login(token="t0k3n")]
 
     assert store.size() == 0
 
@@ -87,16 +185,15 @@ class Box(BaseModel, Generic[T], extra="allow", ser_json_inf_nan="constants"):
         (set[Tag], {Tag("a"), Tag("b"), Tag("c")}),
         (frozenset[float], {9, 10, 2.5}),
         (bytearray, bytearray(b"a")),
+        (Decimal, Decimal("NaN")),
         (Box[int], Box(item=1, more=[2])),
         (Annotated[Box[float], Field()], Box[float](item=float("nan"))),
         (Box[pydantic.HttpUrl], Box(item=pydantic.HttpUrl("https://example.org/a"))),
         (dict[int, datetime], {1: datetime(2031, 1, 5, tzinfo=UTC)}),
     ],
 )
-def test_a_value_that_round_trips_gets_no_warning(
-    store: Value, value_type: Any, value: Any
-) -> None:
-    values = ReplicatedDict(store, type=value_type)
+def test_a_value_that_round_trips_is_accepted(store: Value, value_type: Any, value: Any) -> None:
+    values = ReplicatedDict(store, "dict/", type=value_type)
 
     with warnings.catch_warnings(action="error"):
         values["k"] = value
@@ -112,52 +209,54 @@ def test_a_value_too_deep_to_compare_gets_a_warning(store: Value) -> None:
         cyclic: Cyclic = Field(default_factory=Cyclic, exclude=True)
 
     with pytest.warns(UserWarning, match="too deeply to be checked"):
-        ReplicatedDict(store, type=Holder)["k"] = Holder()
+        ReplicatedDict(store, "dict/", type=Holder)["k"] = Holder()
 
 
 def test_a_lazy_field_is_never_stored_empty(store: Value) -> None:
     """Pydantic decodes an Iterable as an iterator, which only a non-atomic read leaves intact."""
-    boxes = ReplicatedDict(store, "", type=Box[Iterable[int]])  # The key prefix is empty.
+    boxes = ReplicatedDict(
+        store, "", type=Box[Iterable[int]], allow_overlap=True
+    )  # The key prefix is empty.
     store.set("k", '{"item":[1,2]}')
 
-    for use in (store.atomic(boxes.get), lambda key: boxes.update({key: boxes[key]})):
+    for use in (store.atomic(boxes.get), lambda key: boxes.update({key: boxes.get(key)})):
         with pytest.raises(TypeError, match="cannot hold an iterator"):
             use("k")
 
-    assert [*boxes["k"].item] == [1, 2]
+    assert [*boxes.get("k").item] == [1, 2]
 
 
 @pytest.mark.parametrize(
     "value_type, name", [(Private, "_tries"), (Derived, "total"), (Derived, "note")]
 )
-def test_a_lost_attribute_gets_a_warning(store: Value, value_type: Any, name: str) -> None:
-    values = ReplicatedDict(store, type=list[value_type])
+def test_a_lost_attribute_is_refused(store: Value, value_type: Any, name: str) -> None:
+    values = ReplicatedDict(store, "dict/", type=list[value_type])
     values["k"] = [value := value_type(sizes=[1])]
 
-    with pytest.warns(UserWarning, match="is lost"):
+    with pytest.raises(ValueError, match=f"attribute {name!r} is not stored"):
         store.atomic(lambda: setattr(values["k"][0], name, 7))()
     setattr(value, name, 7)
-    with pytest.warns(UserWarning, match="another value"):
+    with pytest.raises(ValueError, match="another value"):
         values["k"] = [value]
 
 
-def test_an_attribute_from_a_default_factory_gets_no_warning(store: Value) -> None:
+def test_an_attribute_from_a_default_factory_is_accepted(store: Value) -> None:
     class Stamped(pydantic.BaseModel):
         _made: int = pydantic.PrivateAttr(default_factory=time.perf_counter_ns)
         _lock: Any = pydantic.PrivateAttr(default_factory=threading.Lock)
         _note: str = ""
 
-    values = ReplicatedDict(store, type=Stamped)
+    values = ReplicatedDict(store, "dict/", type=Stamped)
 
     with warnings.catch_warnings(action="error"):
         values["k"] = value = Stamped()
     value._note = "lost"  # noqa: SLF001 - the subject of the test
-    with pytest.warns(UserWarning, match="another value"):
+    with pytest.raises(ValueError, match="another value"):
         values["k"] = value
 
 
-def test_a_cached_property_gets_no_warning(store: Value) -> None:
-    values = ReplicatedDict(store, type=Derived)
+def test_a_cached_property_is_accepted(store: Value) -> None:
+    values = ReplicatedDict(store, "dict/", type=Derived)
 
     with warnings.catch_warnings(action="error"):
         values["k"] = Derived([1, 2])
@@ -172,13 +271,13 @@ GOLDEN_JSON = json.loads(Path(__file__).with_name("ordinary_types.json").read_by
 def test_an_ordinary_type_keeps_its_json(store: Value, name: str) -> None:
     """Earlier releases write the same text, so each release reads what the others have written."""
     value_type, value = TYPES[name]
-    values = ReplicatedDict(store, "", type=value_type)
+    values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
 
     with warnings.catch_warnings(action="error"):
         values["k"] = value
 
         assert store.get("k") == GOLDEN_JSON[name]
-        assert values["k"] == store.atomic(values.get)("k") == value
+        assert values.get("k") == store.atomic(values.get)("k") == value
 
 
 # -- pydantic's constraints ------------------------------------------------------------------------
@@ -272,13 +371,13 @@ def test_pydantic_constraints_apply_in_the_fields_of_a_plain_class(
 ) -> None:
     """The JSON stays as release 0.9.0 has written it: bytes in base64, and no aliases."""
     outer = msgspec.defstruct("Outer", [("photo", bytes), ("inner", value_type)])
-    values = ReplicatedDict(store, "", type=outer)
+    values = ReplicatedDict(store, "", type=outer, allow_overlap=True)
     store.set("good", good := f'{{"photo":"/w==","inner":{text}}}')
     store.set("bad", good.replace("7", "-7"))
 
-    values["copy"] = values["good"]
+    values["copy"] = values.get("good")
 
-    assert values["copy"].photo == b"\xff"
+    assert values.get("copy").photo == b"\xff"
     with pytest.raises(ValueError, match=r"(?s)'bad' does not fit.*greater than or equal to 0"):
         values["bad"]
 
@@ -289,13 +388,13 @@ def test_a_change_in_place_cannot_violate_a_nested_constraint(store: Value) -> N
         stock: Stock
         name: Annotated[str, pydantic.AfterValidator(str.lower)]
 
-    articles = ReplicatedDict(store, "", type=Article)
+    articles = ReplicatedDict(store, "", type=Article, allow_overlap=True)
     store.set("lamp", '{"stock":{"pieces":1},"name":"LAMP"}')
 
     with pytest.raises(ValueError, match=r"(?s)stock: .*greater than"):
         store.atomic(lambda: object.__setattr__(articles["lamp"].stock, "pieces", -5))()
 
-    assert articles["lamp"] == Article(Stock(Pieces=1), "lamp")
+    assert articles.get("lamp") == Article(Stock(Pieces=1), "lamp")
 
 
 class Aliased(BaseModel):
@@ -325,12 +424,12 @@ ALIASED = Aliased.model_validate(
 def test_a_model_with_one_way_aliases_round_trips(
     store: Value, value_type: Any, value: Any
 ) -> None:
-    values = ReplicatedDict(store, type=value_type)
+    values = ReplicatedDict(store, "dict/", type=value_type)
 
     values["k"] = value
     values["k"] = value
 
-    assert values["k"] == value
+    assert values.get("k") == value
 
 
 def test_aliased_fields_keep_the_json_of_release_0_9(store: Value) -> None:
@@ -341,6 +440,8 @@ def test_aliased_fields_keep_the_json_of_release_0_9(store: Value) -> None:
         either: str = Field(validation_alias=AliasChoices("a", "b"), serialization_alias="b")
         unused: Aliased | None = None
 
-    ReplicatedDict(store, "", type=Old)["k"] = Old.model_validate({"Usual": "x", "a": "y"})
+    ReplicatedDict(store, "", type=Old, allow_overlap=True)["k"] = Old.model_validate(
+        {"Usual": "x", "a": "y"}
+    )
 
     assert store.get("k") == '{"Usual":"x","b":"y","unused":null}'

@@ -155,6 +155,7 @@ def test_a_replicated_dict_behaves_like_a_dict(store: Value) -> None:
             mapping.get("q"),
             mapping.copy(),
         ]
+        mapping["a"] = "é"
         results.append([*observed, sorted(mapping.items()), len(mapping.values())])
         mapping.clear()
         mapping["last"] = 1
@@ -172,7 +173,7 @@ def test_a_replicated_dict_behaves_like_a_dict(store: Value) -> None:
 def test_an_atomic_call_of_a_replicated_dict_is_one_request(
     cluster: SocketCluster, store: Value
 ) -> None:
-    shared = ReplicatedDict(store)
+    shared = ReplicatedDict(store, "dict/")
     calls: list[Callable[[], object]] = [
         lambda: shared.update(a=1, b=2),
         lambda: shared.setdefault("c", 3),
@@ -190,7 +191,7 @@ def test_an_atomic_call_of_a_replicated_dict_is_one_request(
 
 
 def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:
-    shared: Any = ReplicatedDict(store)
+    shared: Any = ReplicatedDict(store, "dict/")
     store.set("dict/raw", "hello")
 
     with pytest.raises(ValueError, match="'dict/raw' does not hold JSON"):
@@ -203,16 +204,14 @@ def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:
 
 
 def test_a_replicated_dict_never_converts_a_value_silently(store: Value) -> None:
-    """JSON would turn other keys into strings, and turns tuples into lists."""
-    shared = ReplicatedDict(store)
+    """JSON would turn other keys into strings."""
+    shared = ReplicatedDict(store, "dict/")
 
     for key in (80, None, True, 0.5):
         with pytest.raises(TypeError, match=f"only strings as keys: write {key} as a string"):
             shared["ports"] = [{"open": {key: "web"}}]
-    with pytest.warns(UserWarning, match="comes back as a list") as caught:
-        shared["point"] = {"at": (1, 2)}
 
-    assert (shared.copy(), caught[0].filename) == ({"point": {"at": [1, 2]}}, __file__)
+    assert shared.copy() == {}
 
 
 def test_an_asyncio_store_has_prefix_calls_but_no_dict(cluster: SocketCluster) -> None:
@@ -226,8 +225,8 @@ def test_an_asyncio_store_has_prefix_calls_but_no_dict(cluster: SocketCluster) -
             await store.set("a/1", 1)
             assert await store.get_prefix("a/") == {"a/1": "1"}
             assert await store.delete_prefix("a/") == 1
-            with pytest.raises(TypeError, match="needs connect"):
-                ReplicatedDict(store)  # type: ignore[arg-type]
+            with pytest.raises(TypeError, match="needs type="):
+                ReplicatedDict(store, "dict/")  # type: ignore[arg-type]
 
     asyncio.run(main())
 

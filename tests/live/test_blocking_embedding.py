@@ -89,14 +89,14 @@ def test_three_servers_share_a_dict_among_threads(tmp_path: Path) -> None:
     with ExitStack() as stack:
         a, b, c = (stack.enter_context(make_server(tmp_path, uid, cluster_config)) for uid in "ABC")
         a.wait_until_ready()
-        ReplicatedDict(a)["colours"] = ["red"]
+        ReplicatedDict(a, "dict/")["colours"] = ["red"]
         with ThreadPoolExecutor(6) as pool:
             counts = list(pool.map(lambda store: store.increment("n"), [a, b, c] * 10))
 
         assert sorted(counts) == list(range(1, 31))
         assert (list(b.scan("dict/*")), len(c.members())) == (["dict/colours"], 3)
         with connect(cluster_config, timeout_seconds=WAIT_SECONDS_MAX) as client:
-            assert ReplicatedDict(client).copy() == {"colours": ["red"]}
+            assert ReplicatedDict(client, "dict/").copy() == {"colours": ["red"]}
 
     assert set(threading.enumerate()) <= threads
 

@@ -53,7 +53,7 @@ def store(
 
 
 def test_key_methods_and_recipes_require_the_built_in_state_machine(store: Any) -> None:
-    counts = ReplicatedDict(store, type=int)
+    counts = ReplicatedDict(store, "dict/", type=int)
     queue = recipes.Queue(store, key="k")
     lock_classes = recipes.Lock, recipes.ReadLock, recipes.WriteLock, recipes.Election
     calls: list[Callable[[], Any]] = [

@@ -174,7 +174,7 @@ def test_rerunning_a_notebook_cell_keeps_the_data_and_may_change_the_secret(
 ) -> None:
     cell = """
 store = join_async(secret=secret, timeout_seconds=100)
-counts = ReplicatedDict(store, type=int)
+counts = ReplicatedDict(store, "dict/", type=int)
 
 @store.atomic
 def count():

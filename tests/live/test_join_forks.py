@@ -105,7 +105,7 @@ import ctypes
 store = {CONNECT_EXPRESSION}
 lock = Lock(store, key="lock", lease_seconds=1000)
 lock.acquire()
-counts = ReplicatedDict(store, type=int)
+counts = ReplicatedDict(store, "dict/", type=int)
 
 @store.atomic
 def count():

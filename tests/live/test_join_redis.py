@@ -246,7 +246,7 @@ store = join(timeout_seconds=100)
 redis_url(store)
 while not store.keys("*"):
     time.sleep(0.01)
-everything = ReplicatedDict(store, "")
+everything = ReplicatedDict(store, "", allow_overlap=True)
 assert (len(everything), [*everything.items()], store.get_prefix("")) == (0, [], {})
 everything.clear()
 """

@@ -78,9 +78,9 @@ from multipaxos import AsyncValue, BlockingReplicatedValue, ReplicatedDict, Valu
 BlockingReplicatedValue("A", mastre=True)  # type: ignore[call-arg]
 
 async def use(store: Value, other: AsyncValue) -> None:
-    counts = ReplicatedDict(store, type=list[int])
-    plain: ReplicatedDict = ReplicatedDict(store)
-    ReplicatedDict(store)["a"] = plain["a"] = counts["a"] = [1]
+    counts = ReplicatedDict(store, "dict/", type=list[int])
+    plain: ReplicatedDict = ReplicatedDict(store, "dict/")
+    ReplicatedDict(store, "dict/")["a"] = plain["a"] = counts["a"] = [1]
     counts["a"] = ["one"]  # type: ignore[list-item]
     counts.pop("a").upper()  # type: ignore[attr-defined]
 

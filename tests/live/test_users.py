@@ -241,7 +241,7 @@ def test_an_unauthorized_atomic_call_does_not_fail_the_rest_of_its_batch(
     async def add_to_all() -> list[Any]:
         login = {"user": "ann", "password": "pw", "timeout_seconds": WAIT_SECONDS_MAX}
         async with connect_async(cluster.addresses, **login) as store:
-            sums = ReplicatedDict(store, "", type=int)
+            sums = ReplicatedDict(store, "", type=int, allow_overlap=True)
             add = store.atomic(lambda key: sums.update({key: sums.get(key, 0) + 1}) or sums[key])
             calls = map(add, ["ann/sum", "bob/sum", "ann/sum"])
             return await asyncio.gather(*calls, return_exceptions=True)

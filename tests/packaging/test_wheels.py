@@ -33,7 +33,7 @@ for package in (multipaxos.client, multipaxos.recipes):
         __import__(found.name)
 import multipaxos.patroni.config_section
 with multipaxos.connect(sys.argv[1]) as store, multipaxos.recipes.Lock(store, key="job"):
-    names = multipaxos.ReplicatedDict(store, type=str)
+    names = multipaxos.ReplicatedDict(store, "dict/", type=str)
     store.set("holder", store.atomic(names.setdefault)("name", "the wheel"))
 try:
     multipaxos.ReplicatedValue

@@ -78,7 +78,7 @@ def test_an_object_from_a_typed_configuration_keeps_its_unknown_fields(store):
     with Configuration(store, "plans/", type=Plan) as config:
         ReplicatedDict(store, "plans/", type=Plan)["b"] = config["a"]
 
-    assert untyped["b"]["name"] == "a"
+    assert untyped.get("b")["name"] == "a"
 
 
 def test_type_cannot_be_combined_with_json_false(store: Value) -> None:

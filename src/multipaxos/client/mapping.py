@@ -1,6 +1,8 @@
 """A dict-like view of the keys in a replicated store. The values are stored as JSON."""
 
 from collections.abc import (
+    Callable,
+    Coroutine,
     ItemsView,
     Iterable,
     Iterator,
@@ -10,19 +12,25 @@ from collections.abc import (
     ValuesView,
 )
 from contextlib import suppress
+from datetime import timedelta
+from functools import lru_cache, partial
 from typing import Any, Generic, overload
 
 from typing_extensions import TypeVar, override
 
-from multipaxos.client.atomic.attempt import Attempt, current_attempt
+from multipaxos.client.atomic.attempt import Attempt, JsonByKey, current_attempt
 from multipaxos.client.atomic.requests import RESERVATION_SUFFIX
 from multipaxos.client.calls import to_ttl_ms
-from multipaxos.client.codecs.introspection import reachable_objects
+from multipaxos.client.codecs.introspection import find_mutable_part, reachable_objects
 from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
 from multipaxos.client.codecs.typed import TypedCodec
 from multipaxos.client.codecs.untyped import Codec
+from multipaxos.client.errors import RefusedError
+from multipaxos.client.key_owners import register_dict
 from multipaxos.client.methods import AsyncMethods, BlockingMethods
+from multipaxos.client.recent_reads import RecentReads, current_task
 from multipaxos.machines.texts.patterns import escape_pattern
+from multipaxos.system.fork_safe_log import log
 
 V = TypeVar("V", default=Any)
 D = TypeVar("D")
@@ -43,16 +51,22 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     Spell out a union for mypy too, as in ``ReplicatedDict[int | None]``.
 
     Within an atomic function (a transaction under ``@store.atomic``), it behaves like an ordinary
-    dict, and a change in place is written too. With an asyncio store, it works only there.
+    dict, and a change in place is written too. With an asyncio store, only :meth:`aget` and
+    :meth:`aset` work outside such a function.
 
-    Elsewhere each operation is a request, and raises the store's errors. A value that is read is a
-    copy, so assign it again after changing it. ``d[key] += 1`` is two steps.
+    Elsewhere each operation is a request, and raises the store's errors. A change in place would
+    be lost there, so ``d[key]``, ``setdefault``, ``values`` and ``items`` raise TypeError for a
+    value that can be changed. ``get``, ``get_many``, ``pop`` and ``copy`` return copies.
+
+    If a thread or task assigns to a key that it has read in the last second, the key keeps its
+    expiry. If somebody else has changed the key since that read, the assignment raises
+    RefusedError. So ``d[key] += 1`` loses no update.
 
     In the examples, ``dictionary`` is a store: a client that is connected to a key-value cluster.
 
     >>> settings = ReplicatedDict(dictionary, "settings/")
     >>> settings["database"] = {"host": "alpha", "port": 5432}
-    >>> settings["database"]["port"]
+    >>> settings.get("database")["port"]
     5432
     >>> settings.setdefault("retries", 3), sorted(settings)
     (3, ['database', 'retries'])
@@ -60,51 +74,69 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     @overload
     def __init__(
-        self, store: BlockingMethods | AsyncMethods, prefix: str = ..., *, type: type[V]
+        self,
+        store: BlockingMethods | AsyncMethods,
+        prefix: str,
+        *,
+        type: type[V],
+        allow_overlap: bool = ...,
     ) -> None: ...
 
     @overload
     def __init__(
-        self, store: BlockingMethods | AsyncMethods, prefix: str = ..., *, type: object = ...
+        self,
+        store: BlockingMethods | AsyncMethods,
+        prefix: str,
+        *,
+        type: object = ...,
+        allow_overlap: bool = ...,
     ) -> None: ...
 
     def __init__(
         self,
         store: BlockingMethods | AsyncMethods,
-        prefix: str = "dict/",
+        prefix: str | None = None,
         *,
         type: object = None,  # noqa: A002 - as in msgspec
+        allow_overlap: bool = False,
     ) -> None:
-        """Wrap *store*; nothing is read yet. An asyncio store needs a *type*."""
+        """
+        Wrap *store*; nothing is read yet. An asyncio store needs a *type*.
+
+        *prefix* must end in a separator such as ``/``. The dict's keys may not overlap those of a
+        recipe, or of a dict with another prefix, that this process has on *store*. *allow_overlap*
+        lifts both rules.
+        """
         is_typed_async = type is not None and isinstance(store, AsyncMethods)
         if not (isinstance(store, BlockingMethods) or is_typed_async):
             raise TypeError(
-                "a ReplicatedDict needs connect() or a BlockingReplicatedValue; with type=, it "
-                "also takes await connect_async() or a ReplicatedValue"
+                "a ReplicatedDict needs a store, such as one from join() or connect(). With a "
+                "store for asyncio, it also needs type="
+            )
+        if not isinstance(prefix, str):
+            raise TypeError(
+                'a ReplicatedDict needs a prefix, as in ReplicatedDict(store, "seats/"). The data '
+                'of a dict that had no prefix is under "dict/"'
             )
         self.store: Any = store
         self.prefix = prefix
         self._codec = Codec() if type is None else TypedCodec(type)
+        self._registration = None if allow_overlap else register_dict(store, prefix)
 
     @override
     def __getitem__(self, key: str) -> V:
-        full_key = self._full_key(key)
-        if (attempt := self._current_attempt()) is None:
-            return self._decode(key, self.store.get(full_key))
-        if not attempt.has(full_key):
+        value = self.get(key, _MISSING)
+        if value is _MISSING:
             raise KeyError(key)
-        value: V = attempt.get(full_key, self._codec)
+        self._refuse_mutable_copy(key, value)
         return value
 
     @override
     def __setitem__(self, key: str, value: V) -> None:
-        full_key = self._writable_full_key(key)
         if attempt := self._current_attempt():
-            attempt.assign(full_key, value, self._codec)
-        elif self._needs_atomic_function():
-            self.update({key: value})
+            attempt.assign(self._writable_full_key(key), value, self._codec)
         else:
-            self.store.set(full_key, self._codec.encode(full_key, value))
+            self._write({key: value}, RecentReads(self.store), refuses_conflict=True)
 
     @override
     def __delitem__(self, key: str) -> None:
@@ -118,8 +150,19 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     @override
     def __contains__(self, key: object) -> bool:
         attempt = self._current_attempt()
-        exists = attempt.has if attempt else self.store.exists
-        return isinstance(key, str) and bool(exists(self._full_key(key)))
+        if not isinstance(key, str):
+            return False
+        full_key = self._full_key(key)
+        if attempt:
+            return attempt.has(full_key)
+        exists = bool(self.store.exists(full_key))
+        # The caller learns that the key is missing, or that it is missing no longer, but no value.
+        recent_reads = RecentReads(self.store)
+        if not exists:
+            recent_reads.remember({full_key: None})
+        elif recent_reads.recall([full_key]) == {full_key: None}:
+            recent_reads.forget([full_key])
+        return exists
 
     @override
     def __iter__(self) -> Iterator[str]:
@@ -140,29 +183,81 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         return sum(1 for _ in self)
 
     @override
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, ReplicatedDict):
+            other = other.copy()
+        if not isinstance(other, Mapping):
+            return NotImplemented
+        return self.copy() == dict(other.items())
+
+    __hash__ = None  # type: ignore[assignment]
+
+    @override
     def __repr__(self) -> str:
         return f"<ReplicatedDict {self.prefix!r}>"
 
+    @overload
+    def get(self, key: str) -> V | None: ...
+
+    @overload
+    def get(self, key: str, default: V | D) -> V | D: ...
+
+    @override
+    def get(self, key: str, default: Any = None) -> Any:
+        """Return the value of *key*, or *default*. Outside an atomic function, it is a copy."""
+        full_key = self._full_key(key)
+        if attempt := self._current_attempt():
+            return attempt.get(full_key, self._codec) if attempt.has(full_key) else default
+        json_by_key = {full_key: self.store.get(full_key)}
+        return self._decode_all(json_by_key, RecentReads(self.store)).get(key, default)
+
     def get_many(self, *keys: str) -> list[V | None]:
         """Return the values of *keys* with one read; None for each key that does not exist."""
-        if (attempt := self._current_attempt()) is None:
-            return [*self.store.atomic(self.get_many)(*keys)]
-        attempt.require_keys(map(self._full_key, keys))
-        return [*map(self.get, keys)]
+        full_keys = [*map(self._full_key, keys)]
+        if attempt := self._current_attempt():
+            attempt.require_keys(full_keys)
+            return [*map(self.get, keys)]
+        json_by_key = self.store.atomic(lambda: self._attempt().read_json(full_keys))()
+        values = self._decode_all(json_by_key, RecentReads(self.store))
+        return [*map(values.get, keys)]
 
-    def expire(self, key: str, seconds: float | None) -> bool:
+    @overload
+    def aget(self, key: str) -> Coroutine[Any, Any, V | None]: ...
+
+    @overload
+    def aget(self, key: str, default: V | D) -> Coroutine[Any, Any, V | D]: ...
+
+    def aget(self, key: str, default: Any = None) -> Coroutine[Any, Any, Any]:
+        """Return a copy of the value of *key*, or *default*. Await it, under asyncio."""
+        full_key = self._full_key(key)
+        recent_reads = self._recent_reads_of_async_caller()
+
+        async def get() -> Any:
+            json_by_key = {full_key: await self._await(partial(self.store.get, full_key))}
+            return self._decode_all(json_by_key, recent_reads).get(key, default)
+
+        return get()
+
+    def aset(self, key: str, value: V) -> Coroutine[Any, Any, None]:
+        """Assign *value* to *key*, as ``d[key] = value`` does. Await it, under asyncio."""
+        recent_reads = self._recent_reads_of_async_caller()
+        return self._await(partial(self._write, {key: value}, recent_reads, refuses_conflict=True))
+
+    def expire(self, key: str, seconds: float | timedelta | None) -> bool:
         """
         Let *key* expire in *seconds*, or never if that is None; return whether the key exists.
 
         Within an atomic function, this is part of the commit, from which the time counts. A later
-        write of the key removes its expiry.
+        change of the value keeps the expiry. A write to a key that was not read removes it.
 
         >>> replies = ReplicatedDict(dictionary, "replies/", type=str)
         >>> replies["request 17"] = "done"
-        >>> replies.expire("request 17", 3600), replies.expire("request 18", 3600)
+        >>> replies.expire("request 17", 3600), replies.expire("request 18", timedelta(hours=1))
         (True, False)
         """
         full_key = self._full_key(key)
+        if isinstance(seconds, timedelta):
+            seconds = seconds.total_seconds()
         ttl_ms = None if seconds is None else to_ttl_ms(seconds)
         if seconds is not None and seconds > EXPIRY_SECONDS_MAX:
             raise ValueError(f"a time to live of {seconds!r} seconds is too long: pass None")
@@ -176,11 +271,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         """Return an ordinary dict of all items, as they were at one moment."""
         if self._current_attempt():
             return {key: self[key] for key in self}
-        snapshot = self.store.get_prefix(self.prefix)
-        json_by_key = {
-            key.removeprefix(self.prefix): json_value for key, json_value in snapshot.items()
-        }
-        return {key: self._decode(key, json_value) for key, json_value in json_by_key.items()}
+        return self._decode_all(self.store.get_prefix(self.prefix), RecentReads(self.store))
 
     @override
     def keys(self) -> KeysView[str]:
@@ -192,43 +283,47 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     @override
     def items(self) -> ItemsView[str, V]:
         """Return all items, as they were at one moment."""
-        return self.copy().items()
+        items = self.copy().items()
+        for key, value in items:
+            self._refuse_mutable_copy(key, value)
+        return items
 
     @override
     def values(self) -> ValuesView[V]:
         """Return all values, as they were at one moment."""
-        return self.copy().values()
+        return dict(self.items()).values()
 
     @override
     def update(  # type: ignore[override]
         self, other: Mapping[str, V] | Iterable[tuple[str, V]] = (), /, **more: V
     ) -> None:
-        """Set all these items in one step."""
-        items = dict(other, **more)
-        if self._needs_atomic_function():
-            # The items are not passed as an argument, which would be copied for each attempt.
-            self.store.atomic(lambda: MutableMapping.update(self, items))()
+        """Set all these items in one step, even if somebody else has just changed them."""
+        items = dict(other.copy() if isinstance(other, ReplicatedDict) else other, **more)
+        if self._current_attempt():
+            super().update(items)
         else:
-            encode = self._codec.encode
-            json_by_key = {self._writable_full_key(key): encode(key, items[key]) for key in items}
-            self.store.set_many(json_by_key)
+            self._write(items, RecentReads(self.store), refuses_conflict=False)
 
     @override
     def setdefault(self, key: str, default: V = None, /) -> V:  # type: ignore[assignment]
         """Set *key* unless it exists, in one step; return its value."""
         if self._current_attempt():
             return super().setdefault(key, default)
-        if self._needs_atomic_function():
-            default_objects, _ = reachable_objects(default)
-            if any(object_id in ORIGIN_REGISTRY.entries for object_id in default_objects):
-                # The registry lists objects that were read from JSON with fields that their class
-                # does not declare. Only an atomic function preserves those fields.
-                value: V = self.store.atomic(self.setdefault)(key, default)
-                return value
-        json_value = self._codec.encode(self._writable_full_key(key), default)
-        old = self.store.call("SET", self._full_key(key), json_value, "NX", "GET")
-        stored_json = json_value if old is None else old
-        return self._decode(key, stored_json)
+        full_key = self._writable_full_key(key)
+        default_json = self._codec.encode(full_key, default)
+        self._refuse_mutable_copy(key, self._codec.decode(full_key, default_json))
+        default_objects, _ = reachable_objects(default)
+        value: V
+        if any(object_id in ORIGIN_REGISTRY.entries for object_id in default_objects):
+            # The registry lists objects that were read from JSON with fields that their class
+            # does not declare. Only an atomic function preserves those fields.
+            value = self.store.atomic(self.setdefault)(key, default)
+        else:
+            old_json = self.store.call("SET", full_key, default_json, "NX", "GET")
+            stored_json = default_json if old_json is None else old_json
+            value = self._decode_all({full_key: stored_json}, RecentReads(self.store))[key]
+        self._refuse_mutable_copy(key, value)
+        return value
 
     @overload
     def pop(self, key: str, /) -> V: ...
@@ -240,9 +335,9 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     def pop(self, key: str, default: Any = _MISSING, /) -> Any:
         """Remove *key* and return its value, in one step: only one caller gets it."""
         try:
-            if self._needs_atomic_function():
-                return self.store.atomic(super().pop)(key)
-            return self._decode(key, self.store.call("GETDEL", self._full_key(key)))
+            if self._current_attempt():
+                return super().pop(key)
+            return self._pop_now(key)
         except KeyError:
             if default is _MISSING:
                 raise
@@ -263,16 +358,92 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
             raise TypeError("an atomic function cannot clear a dict: use store.delete_prefix")
         self.store.delete_prefix(self.prefix)
 
+    def _pop_now(self, key: str) -> Any:
+        full_key = self._full_key(key)
+        if self._codec.type is not None:
+            # The value is decoded first, so that it stays stored if it does not fit the type.
+            value = self.store.atomic(self.pop)(key)
+        elif (json_value := self.store.call("GETDEL", full_key)) is not None:
+            value = self._codec.decode(full_key, json_value)
+        else:
+            raise KeyError(key)
+        RecentReads(self.store).remember({full_key: None})
+        return value
+
+    def _write(
+        self, items: dict[str, V], recent_reads: RecentReads, *, refuses_conflict: bool
+    ) -> Any:
+        """Write *items* outside an atomic function. With an asyncio store, await the result."""
+        values = {self._writable_full_key(key): value for key, value in items.items()}
+        read_json = recent_reads.recall(values.keys())
+        if self._codec.type is None and not read_json:
+            encode = self._codec.encode
+            return self.store.set_many({key: encode(key, value) for key, value in values.items()})
+        expected_json = read_json if refuses_conflict else {}
+
+        def write() -> None:
+            attempt = self._attempt()
+            if attempt.read_json(expected_json) != expected_json:
+                raise _conflict_error(*expected_json)
+            for full_key, value in values.items():
+                if json_value := read_json.get(full_key):
+                    attempt.note_earlier_read(full_key, json_value, self._codec)
+                attempt.assign(full_key, value, self._codec)
+
+        return self.store._atomic_runner.call_writer(write, recent_reads, expected_json)  # noqa: SLF001 - not for users
+
+    def _decode_all(self, json_by_key: JsonByKey, recent_reads: RecentReads) -> dict[str, V]:
+        """Return the items in *json_by_key*, which the caller has just read, and remember that."""
+        items = {
+            full_key.removeprefix(self.prefix): self._codec.decode_and_track(full_key, json_value)
+            for full_key, json_value in json_by_key.items()
+            if json_value is not None
+        }
+        recent_reads.remember(json_by_key)
+        return items
+
+    def _refuse_mutable_copy(self, key: str, value: object) -> None:
+        """Raise TypeError if the caller could change *value* in place, and lose that change."""
+        if self._current_attempt() or (part := find_mutable_part(value)) is None:
+            return
+        problem = (
+            f"the {type(part).__name__} can be changed in place, and outside an atomic function "
+            "that change would be lost. To read a copy, use get(key) or copy(). To change the "
+            "value, use a function under @store.atomic"
+        )
+        _log_once(problem)
+        raise TypeError(f"cannot return the value of {self._full_key(key)!r}: {problem}")
+
+    def _recent_reads_of_async_caller(self) -> RecentReads:
+        """Identify the caller at once, because ``gather`` awaits a coroutine in another task."""
+        if current_attempt(self.store):
+            raise TypeError("an atomic function cannot await: use get(key) and d[key] = value")
+        return RecentReads(self.store)
+
+    async def _await(self, call_store: Callable[[], Any]) -> Any:
+        """Return the result of *call_store*, without blocking the event loop."""
+        import asyncio  # noqa: PLC0415 - blocking programs need not import it
+
+        if current_task() is None:
+            raise TypeError("aget and aset need asyncio: use a function under @store.atomic")
+        if isinstance(self.store, AsyncMethods):
+            return await call_store()
+        return await asyncio.to_thread(call_store)
+
     def _current_attempt(self) -> Attempt | None:
         """Return the current attempt of the atomic function that the caller is in, if any."""
         attempt = current_attempt(self.store)
         if attempt is None and isinstance(self.store, AsyncMethods):
-            raise TypeError("with an asyncio store, use a dict in a function under @store.atomic")
+            raise TypeError(
+                "with an asyncio store, await the dict's aget and aset, or use the dict in a "
+                "function under @store.atomic"
+            )
         return attempt
 
-    def _needs_atomic_function(self) -> bool:
-        """Return whether to write in an atomic function. A typed dict checks what it replaces."""
-        return self._current_attempt() is not None or self._codec.type is not None
+    def _attempt(self) -> Attempt:
+        attempt = current_attempt(self.store)
+        assert attempt is not None, "the caller is an atomic function"
+        return attempt
 
     def _full_key(self, key: object) -> str:
         if not isinstance(key, str):
@@ -287,8 +458,16 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
             )
         return full_key
 
-    def _decode(self, key: str, json_value: str | None) -> V:
-        if json_value is None:
-            raise KeyError(key)
-        value: V = self._codec.decode_and_track(self._full_key(key), json_value)
-        return value
+
+def _conflict_error(full_key: str) -> RefusedError:
+    return RefusedError(
+        f"{full_key!r} was not assigned, because it has changed since it was read, and that change "
+        "would be lost. Read and write it in one function under @store.atomic. To overwrite it "
+        "anyway, use update()"
+    )
+
+
+@lru_cache(1024)
+def _log_once(problem: str) -> None:
+    """Log a refusal, because Django's templates swallow the exception and show nothing."""
+    log.warning("a ReplicatedDict has refused to return a value: %s", problem)

@@ -43,6 +43,7 @@ from multipaxos.client.calls import (
     version_stamp_command,
 )
 from multipaxos.client.member_list import Member, MemberList, require_members
+from multipaxos.client.recent_reads import RecentReads
 from multipaxos.client.sessions.reconfiguration import Reconfiguration
 from multipaxos.client.transport.backend import blocking, run_blocking
 from multipaxos.machines.keyspace.copy_rule import RULE_KEYS
@@ -100,6 +101,7 @@ class BaseStore(ABC):
         self, command: Sequence[Argument], seconds: Timeout, *types: type
     ) -> Any:
         """Return the result of *command*, which must have one of these *types*."""
+        RecentReads.forget_written(self, command)
         outcome = await self._execute(command, seconds)
         return expect_type(result_or_raise(outcome), *types)
 
@@ -430,6 +432,7 @@ class AsyncMethods(BaseStore):
         Traceback (most recent call last):
         multipaxos.client.errors.CommandError: value is not an integer or out of range
         """
+        RecentReads.forget_written(self, command)
         return result_or_raise(await self._execute(command, timeout_seconds))
 
     # -- members and shared settings ---------------------------------------------------------------

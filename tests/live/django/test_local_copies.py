@@ -220,7 +220,7 @@ cache.set("list", "in the new table")
 wait_until(lambda: is_copied("list"))
 assert cache.get("list") == "in the new table"
 
-everything = ReplicatedDict(store, "")
+everything = ReplicatedDict(store, "", allow_overlap=True)
 assert list(everything) == [] and not store.get_prefix("")
 everything.clear()
 assert store.status()["local_copies"]["databases"] == [15]

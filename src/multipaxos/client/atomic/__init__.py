@@ -12,4 +12,5 @@ An object's *origin* is the stored JSON that it was decoded from: see
 
 Reading order: ``attempt`` (what a function sees), ``call``, ``requests`` (what is sent), ``runner``
 (read, run, commit), and then ``thread_runner`` and ``async_runner``, which schedule the calls.
+``inner_calls`` is about atomic functions that call each other.
 """

@@ -2,11 +2,12 @@
 One attempt of an atomic function: its read set and buffered writes.
 
 Stored JSON may have unknown fields, which the program's classes do not declare, for example because
-a newer version of the program wrote them. A write must preserve these fields. So an attempt tracks
-each object's origin.
+a newer version of the program wrote them. A write to a key whose value was read is a *change*, and
+preserves these fields and the key's expiry. So an attempt tracks each object's origin. Any other
+write replaces everything, as Redis's SET does.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,6 +26,9 @@ from multipaxos.client.codecs.unknown_fields import (
     check_no_element_loses_fields,
 )
 from multipaxos.client.codecs.untyped import Codec, DecodedValue
+
+KEEP_TTL = "KEEPTTL"
+"""In place of a time to live: the write leaves the key's expiry as it is."""
 
 JsonByKey: TypeAlias = dict[str, str | None]
 """The JSON of some keys, with None for a key that does not exist."""
@@ -53,7 +57,7 @@ class BufferedWrite(NamedTuple):
     key: str
     json_value: str | None
     ttl_ms: str | None = None
-    """The key's time to live. Without one, the write removes any expiry."""
+    """The key's time to live, or KEEP_TTL. With None, the write removes any expiry."""
 
 
 class _CachedObject(NamedTuple):
@@ -79,7 +83,7 @@ class Attempt:
         self.store = store
         self.has_ended = False
         self.has_all_reads = True
-        """False once it has needed more than the snapshot has. It is then never committed."""
+        """False once it has needed more than it knows. It is then repeated, and never committed."""
         self.read_set: JsonByKey = {}
         """The keys on which it depends, with their values in the snapshot."""
         self.prefixes: set[str] = set()
@@ -90,11 +94,13 @@ class Attempt:
         self._deleted: dict[str, None] = {}
         self._ttls_ms: dict[str, str | None] = {}
         """The TTLs to set; None removes a key's expiry."""
+        self._read_keys: set[str] = set()
+        """The keys whose stored values the function has read, and not deleted since."""
+        self.write_count = 0
+        """How often the function has assigned, deleted or expired a key."""
         self.origins = OriginTable()
         self._origin_by_key: dict[str, StoredOrigin] = {}
         """The latest known origin at each key. A newly built object at that key inherits it."""
-        self._has_blind_write = False
-        """Whether it overwrites a value that may have unknown fields, and was not read."""
         self._restorers: list[UnknownFieldRestorer] = []
         self._has_returned = False
 
@@ -122,11 +128,17 @@ class Attempt:
             return True
         return key not in self._deleted and self._stored_json(key) is not None
 
+    def read_json(self, keys: Collection[str]) -> JsonByKey:
+        """Return the stored JSON of *keys*, which the function has not used yet."""
+        self.require_keys(keys)
+        return {key: self._stored_json(key) for key in keys}
+
     def get(self, key: str, codec: Codec) -> Any:
         """Return the value of *key*, which exists: the same object each time."""
         if key not in self._objects:
             decoded = codec.decode_for_update(key, self._stored_json(key) or "")
             self._objects[key] = _CachedObject(decoded.value, codec, decoded)
+            self._read_keys.add(key)
             self.origins.add_decoded(decoded)
             root_origin = NO_UNKNOWN_FIELDS
             if decoded.origins:
@@ -137,33 +149,51 @@ class Attempt:
         cached = self._objects[key]
         if cached.decoded is None and codec.type is not None and type(cached.value) not in SCALARS:
             # The function reads what it has assigned, and may then move it to another key.
-            self._read_overwritten_origin(key, codec)
             self._origin_by_key[key] = self._new_restorer(key).assign_origins()
         return cached.value
 
+    def note_earlier_read(self, key: str, json_value: str, codec: Codec) -> None:
+        """Count *key* as read, because the caller has read *json_value* there before the call."""
+        self._read_keys.add(key)
+        if json_value.startswith(("{", "[")) and (origin := codec.find_origin(key, json_value)):
+            self._origin_by_key[key] = origin
+            self.origins.has_unknown_fields = True
+
     def assign(self, key: str, value: Any, codec: Codec) -> None:
         """Set *key* to *value*, which is encoded only at the end of the attempt."""
-        self._begin_write(key)
+        self._begin_write()
         if origin := self.origins.origin(unwrap_root_model(value)):
             self._origin_by_key[key] = origin
         self._objects[key] = _CachedObject(value, codec)
 
     def delete(self, key: str) -> None:
         """Remove *key*."""
-        self._begin_write(key)
+        self._begin_write()
         self._objects.pop(key, None)
+        self._ttls_ms.pop(key, None)
+        self._read_keys.discard(key)
         self._origin_by_key[key] = NO_UNKNOWN_FIELDS
         self._deleted[key] = None
 
     def expire(self, key: str, ttl_ms: str | None) -> None:
         """Let *key*, which exists, expire after *ttl_ms*, or never if that is None."""
-        self._begin_write(key)
+        self._begin_write()
         self._ttls_ms[key] = ttl_ms
 
-    def _begin_write(self, key: str) -> None:
+    def _begin_write(self) -> None:
         if self._has_returned:
             raise TypeError("a validator or a serializer may read a dict, but not write to it")
-        self._ttls_ms.pop(key, None)
+        self.write_count += 1
+
+    def dump_objects(self) -> dict[str, str]:
+        """Return the JSON of each object that was assigned or changed in place, except scalars."""
+        json_by_key = {}
+        for key, (value, codec, decoded) in [*self._objects.items()]:
+            if type(value) not in SCALARS:
+                json_value = codec.dump(value)
+                if decoded is None or json_value != decoded.initial_json:
+                    json_by_key[key] = json_value
+        return json_by_key
 
     def list_keys(self, prefix: str) -> list[str]:
         """Return the keys that begin with *prefix*. Raises Restart unless they are known."""
@@ -174,17 +204,11 @@ class Attempt:
         known_keys = sorted({*self.snapshot.json_by_key, *self._objects})
         return [key for key in known_keys if key.startswith(prefix) and self.has(key)]
 
-    def writes(self, *, assumes_absent: bool) -> list[BufferedWrite]:
-        """
-        Return what the function, which has returned, has changed.
-
-        A value that is overwritten may have unknown fields, so it must be read even if the function
-        has not used it. With *assumes_absent*, the commit requires instead that the key is absent.
-        That lets a function generate a new key in each attempt.
-        """
+    def writes(self) -> list[BufferedWrite]:
+        """Return what the function, which has returned, has changed."""
         self._has_returned = True
         json_by_key: JsonByKey = {**self._deleted}
-        json_by_key.update(self._encode_changes(assumes_absent=assumes_absent))
+        json_by_key.update(self._encode_changes())
         for key in self._ttls_ms:
             if key not in json_by_key:
                 json_by_key[key] = self._stored_json(key)
@@ -193,36 +217,22 @@ class Attempt:
                 f"an atomic function that writes cannot list or count {min(self.prefixes)!r}: "
                 "list the keys before the call, or keep the count in a key of its own"
             )
+        ttls_ms = dict.fromkeys(self._read_keys, KEEP_TTL) | self._ttls_ms
         return [
-            BufferedWrite(key, json_value, self._ttls_ms.get(key))
+            BufferedWrite(key, json_value, ttls_ms.get(key))
             for key, json_value in json_by_key.items()
         ]
 
-    def _encode_changes(self, *, assumes_absent: bool) -> dict[str, str]:
+    def _encode_changes(self) -> dict[str, str]:
         """Return the JSON of each object that was assigned, or changed in place."""
         json_by_key = {}
         # A validator of the value's class may read further keys, which then join the read set.
         for key, (value, codec, decoded) in [*self._objects.items()]:
             if decoded is None or codec.has_changed(key, decoded):
-                json_value = json_by_key[key] = codec.encode(key, value)
-                if decoded is None and codec.type is not None and json_value.startswith(("{", "[")):
-                    self._read_overwritten_origin(key, codec)
-        if self._has_blind_write and not assumes_absent:
-            self.has_all_reads = False
+                json_by_key[key] = codec.encode(key, value)
         if self.has_all_reads and (self.origins.has_unknown_fields or ORIGIN_REGISTRY.entries):
             self._add_unknown_fields(json_by_key)
         return json_by_key
-
-    def _read_overwritten_origin(self, key: str, codec: Codec) -> None:
-        """Depend on the stored value of *key*, which is overwritten, and find its origin."""
-        if key not in self._deleted and not self._depend_on(key):
-            self._has_blind_write = True
-        if key in self._origin_by_key:
-            return
-        if json_value := self._stored_json(key):
-            origin = codec.find_origin(key, json_value) or NO_UNKNOWN_FIELDS
-            self._origin_by_key[key] = origin
-            self.origins.has_unknown_fields |= origin.has_unknown_fields
 
     def _new_restorer(self, key: str) -> UnknownFieldRestorer:
         value, codec, _ = self._objects[key]

@@ -16,9 +16,11 @@ from types import CoroutineType
 from typing import Any
 
 from multipaxos.client.atomic.attempt import CURRENT_ATTEMPT, Attempt, BufferedWrite, JsonByKey
+from multipaxos.client.atomic.inner_calls import INNER_CALLS, InnerCalls
 from multipaxos.client.codecs.introspection import SCALARS, reachable_objects
 from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
 from multipaxos.client.errors import NotReachableError, RefusedError, UnknownOutcomeError
+from multipaxos.client.recent_reads import RecentReads
 
 NOT_PLAIN_FUNCTION_MESSAGE = "an atomic function must be a plain def, without async, await or yield"
 
@@ -90,6 +92,10 @@ class AtomicCall:
     deadline: float
     commit_deadline: float
     """No commit is sent after this time, since its outcome would probably be unknown."""
+    recent_reads: RecentReads
+    """What the caller has read before the call."""
+    presumed_values: JsonByKey | None = None
+    """What the caller expects to be stored. One round may use it in place of a read."""
     context: Context = field(default_factory=copy_context)
     wake: Callable[[], None] = lambda: None
     """Wakes the caller, if another task runs the call."""
@@ -120,7 +126,8 @@ class AtomicCall:
 
     _last_read_values: JsonByKey = field(default_factory=dict)
     """The part of *read_set* that the last snapshot really contained."""
-    _has_returned: bool = False
+    _failed_inner_calls: set[int] = field(default_factory=set)
+    """The numbers of the inner calls that have raised in any attempt."""
     _result: Any = None
     _last_attempt: Attempt | None = None
     _error: BaseException | None = None
@@ -159,16 +166,16 @@ class AtomicCall:
 
     def _call_function(self, attempt: Attempt) -> None:
         CURRENT_ATTEMPT.set(attempt)
+        inner_calls = InnerCalls(attempt, self._failed_inner_calls)
+        INNER_CALLS.set(inner_calls)
         arguments = self.copy_arguments(attempt)
         positional_count = len(arguments) - len(self.keywords)
         options = dict(zip(self.keywords, arguments[positional_count:], strict=True))
         self._result = self.function(*arguments[:positional_count], **options)
         _check_result(self._result)
+        inner_calls.check()
         if attempt.has_all_reads:
-            # A function may generate a new key in each attempt. So after its first return, assume
-            # that keys written without being read are absent; the commit verifies that.
-            self.writes = attempt.writes(assumes_absent=self._has_returned)
-            self._has_returned = True
+            self.writes = attempt.writes()
 
     @property
     def keys_to_reserve(self) -> set[str]:
@@ -219,4 +226,5 @@ class AtomicCall:
             attempt.remember_origins(is_committed=self._error is None)
         if self._error is not None:
             raise self._error
+        self.recent_reads.note_writes({write.key: write.json_value for write in self.writes})
         return self._result

@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import chain, groupby
 from typing import Any, TypeAlias
 
-from multipaxos.client.atomic.attempt import BufferedWrite, JsonByKey, ReadSnapshot
+from multipaxos.client.atomic.attempt import KEEP_TTL, BufferedWrite, JsonByKey, ReadSnapshot
 from multipaxos.client.calls import to_ttl_ms
 from multipaxos.client.errors import CommandError, RefusedError, UnknownOutcomeError
 from multipaxos.client.multiplexing.coalescing import pack_batch
@@ -130,6 +130,8 @@ def commit_command(
 def _write_command(write: BufferedWrite) -> Command:
     if write.json_value is None:
         return "DEL", write.key
+    if write.ttl_ms == KEEP_TTL:
+        return "SET", write.key, write.json_value, KEEP_TTL
     expiry = () if write.ttl_ms is None else ("PX", write.ttl_ms)
     return "SET", write.key, write.json_value, *expiry
 

@@ -31,6 +31,7 @@ from multipaxos.client.atomic.call import (
     AtomicCall,
     make_argument_copier,
 )
+from multipaxos.client.atomic.inner_calls import INNER_CALLS
 from multipaxos.client.calls import TIMEOUT_SECONDS_MIN, result_or_raise
 from multipaxos.client.errors import (
     ClientError,
@@ -39,6 +40,7 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
+from multipaxos.client.recent_reads import RecentReads
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
@@ -100,10 +102,27 @@ class AtomicRunner(ABC):
         @wraps(function)
         def atomic(*arguments: Any, **options: Any) -> Any:
             if current_attempt(self.store) is not None:
-                return function(*arguments, **options)
-            return self._call(partial(self._start_call, function, arguments, options))
+                return INNER_CALLS.get().run(partial(function, *arguments, **options))
+            recent_reads = RecentReads(self.store)
+            return self._call(partial(self._start_call, function, arguments, options, recent_reads))
 
         return atomic
+
+    def call_writer(
+        self, write: Callable[[], None], recent_reads: RecentReads, presumed_values: JsonByKey
+    ) -> Any:
+        """
+        Call *write* as an atomic function, at first on *presumed_values*, which saves a read.
+
+        Only a commit verifies those values, so *write* must write whenever it finds them.
+        """
+
+        def start_call() -> AtomicCall:
+            call = self._start_call(write, (), {}, recent_reads)
+            call.presumed_values = presumed_values
+            return call
+
+        return self._call(start_call)
 
     def _is_atomic(self, function: Callable[..., Any]) -> bool:  # noqa: ARG002 - for the subclass
         """Return whether *function* is already atomic, and only looks like a coroutine function."""
@@ -121,7 +140,11 @@ class AtomicRunner(ABC):
         return boot_seconds()  # A monotonic clock that also runs during suspend.
 
     def _start_call(
-        self, function: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]
+        self,
+        function: Callable[..., Any],
+        arguments: tuple[Any, ...],
+        options: dict[str, Any],
+        recent_reads: RecentReads,
     ) -> AtomicCall:
         """Start a call with an attempt on an empty snapshot, which shows what to read first."""
         check_for_fork()
@@ -134,6 +157,7 @@ class AtomicRunner(ABC):
             timeout_seconds=seconds,
             deadline=deadline,
             commit_deadline=deadline - COMMIT_TIME_FRACTION * seconds,
+            recent_reads=recent_reads,
         )
         self._run_all([call], ReadSnapshot())
         return call
@@ -253,8 +277,12 @@ class AtomicRunner(ABC):
                 keys |= dict.fromkeys(self._prefetch_keys)
             # A commit cannot check that no key was added, so only an unbatched call may list keys.
             prefixes = sorted(calls[0].prefixes) if len(calls) == 1 else ()
-            snapshot = await requests.read_snapshot(send, keys, tuple(prefixes))
+            if len(calls) == 1 and calls[0].presumed_values:
+                snapshot = ReadSnapshot(calls[0].presumed_values)
+            else:
+                snapshot = await requests.read_snapshot(send, keys, tuple(prefixes))
             for call in calls:
+                call.presumed_values = None
                 call.read_failure = ""
             batch = self._run_all(self._drop_expired_calls(calls), snapshot)
             if all(call.is_done or call in batch.calls for call in calls if call.keys_to_reserve):

@@ -9,7 +9,8 @@ fields, such as a dataclass.
 Reading order:
 
 1. ``untyped`` and ``typed``: the codecs for dicts without and with a declared value type.
-2. ``introspection`` and ``type_hints``: how to look inside values and types.
+2. ``introspection`` and ``type_hints``: how to look inside values and types. ``differences``
+   explains why a value is refused.
 3. ``origins``, ``origin_matching``, ``unknown_fields`` and ``origin_registry``: how writes preserve
    unknown fields.
 4. ``pydantic_models`` and ``pydantic_validation``: support for pydantic.

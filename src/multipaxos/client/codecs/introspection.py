@@ -9,9 +9,9 @@ import dataclasses
 import gc
 import sys
 from array import array
-from collections import ChainMap, Counter, UserDict, UserList, deque
+from collections import ChainMap, Counter, UserDict, UserList, defaultdict, deque
 from collections.abc import Callable, Container, Iterator, Mapping
-from datetime import date, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache
@@ -24,9 +24,10 @@ import msgspec
 
 SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
 _EQUAL_TO_ITSELF = SCALARS - {float}
-_IMMUTABLE = (*SCALARS, Decimal, date, time, timedelta, UUID, Enum, type)
+_IMMUTABLE = (*SCALARS, Decimal, date, time, timedelta, tzinfo, UUID, Enum, type)
 _SEQUENCES = (list, tuple, deque)
 _COLLECTIONS = (*_SEQUENCES, dict, set, frozenset, Mapping)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _CONTAINERS = (
     *(list, tuple, dict, set, frozenset, deque, bytearray, array),
     *(ChainMap, UserDict, UserList, SimpleNamespace),
@@ -92,8 +93,61 @@ def reachable_objects(
     return seen, opaque_objects
 
 
+def find_mutable_part(value: object) -> object | None:
+    """Return an object in *value* that can be changed in place, or None if there is none."""
+    pending = [value]
+    seen_ids = set()
+    while pending:
+        part = pending.pop()
+        if isinstance(part, _IMMUTABLE) or id(part) in seen_ids:
+            continue
+        seen_ids.add(id(part))
+        if isinstance(part, tuple | frozenset):
+            pending += part
+        elif (names := field_names(type(part))) is not None:
+            if not _is_frozen(type(part)):
+                return part
+            pending += (getattr(part, name, None) for name in names)
+            pending += (getattr(part, "__pydantic_extra__", None) or {}).values()
+        elif type(part).__hash__ in (None, object.__hash__):
+            # Any other object is hashed by its contents, like a path or a URL, so it never changes.
+            return part
+    return None
+
+
+def _is_frozen(record_type: Any) -> bool:
+    if issubclass(record_type, msgspec.Struct):
+        return bool(record_type.__struct_config__.frozen)
+    if is_pydantic_model(record_type):
+        return bool(record_type.model_config.get("frozen"))
+    if dataclasses.is_dataclass(record_type):
+        return bool(record_type.__dataclass_params__.frozen)  # type: ignore[union-attr]
+    return bool(record_type.__setattr__.__name__ == "_frozen_setattrs")  # The mark of attrs.
+
+
+def plain_scalar(value: str | float) -> str | float:
+    """Return *value*, an instance of a subclass of str, int or float, as the built-in type."""
+    # Unlike str(value), these methods ignore what the subclass overrides.
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, int):
+        return int.__int__(value)
+    return float.__float__(value)
+
+
+def default_of(mapping: object) -> object | None:
+    """Return what gives *mapping* a value for a missing key, as in a defaultdict or a Counter."""
+    if isinstance(mapping, defaultdict):
+        return mapping.default_factory
+    return getattr(type(mapping), "__missing__", None)
+
+
 class StructuralCopy:
-    """A copy of what a value holds, which can be compared whatever ``__eq__`` its classes have."""
+    """
+    A copy of what a value holds, which can be compared whatever ``__eq__`` its classes have.
+
+    A tuple equals a list with the same elements, and times are equal if they name the same instant.
+    """
 
     def __init__(self, value: Any, *, with_attributes: bool = True) -> None:
         """Copy *value*. Raises TypeError for an iterator."""
@@ -111,10 +165,6 @@ class StructuralCopy:
                 _hashable_copy(item, copied_ids) for item in self._non_field_attributes
             )
 
-    def differs_from(self, other: "StructuralCopy") -> bool:
-        """Return whether a field or another attribute differs."""
-        return self.fields != other.fields or self.attributes != other.attributes
-
     def differing_attributes(self, other: "StructuralCopy") -> set[str]:
         """Return the names of the attributes that differ, apart from the fields."""
         ours = self.attributes or Counter()
@@ -131,9 +181,10 @@ class StructuralCopy:
             return _copy_opaque_object(value)
         self.objects.append(value)
         if isinstance(value, _SEQUENCES):
-            return isinstance(value, tuple), self._copy_all([*value])
+            bound = value.maxlen if isinstance(value, deque) else None
+            return bound, self._copy_all([*value])
         if isinstance(value, Mapping):
-            return dict(zip(value, map(self._copy, value.values()), strict=True))
+            return default_of(value), dict(zip(value, map(self._copy, value.values()), strict=True))
         return "set", sorted(map(self._copy, value), key=_sort_key)
 
     def _copy_all(self, children: list[Any]) -> object:
@@ -201,15 +252,29 @@ def _sort_key(element: object) -> tuple[float, str]:
     return 0, repr(element)
 
 
+def _comparable(immutable: object) -> object:
+    """Return what to compare in place of *immutable*, so that a harmless change is no change."""
+    if isinstance(immutable, str | int | float):
+        return plain_scalar(immutable)
+    if isinstance(immutable, datetime) and immutable.utcoffset() is not None:
+        # In the hour that repeats when summer time ends, a time equals no time of another zone.
+        return "instant", immutable - _EPOCH
+    if isinstance(immutable, Decimal) and immutable.is_nan():
+        return "not a number"
+    return immutable
+
+
 def _copy_opaque_object(value: Any) -> object:
     if isinstance(value, bytearray):
         return bytes(value)
+    if isinstance(value, _IMMUTABLE):
+        return _comparable(value)
     if isinstance(value, Iterator):
         raise TypeError(
             "a stored value cannot hold an iterator, which encoding uses up: use a list"
         )
     package = type(value).__module__.partition(".")[0]
-    if isinstance(value, _IMMUTABLE) or package in sys.stdlib_module_names:
+    if package in sys.stdlib_module_names:
         return value
     try:
         # The arguments and the state of a pickle.

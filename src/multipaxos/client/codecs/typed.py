@@ -8,13 +8,15 @@ write uses to preserve the unknown fields.
 import sys
 import warnings
 from collections.abc import Callable
+from datetime import date
 from typing import Any
 
 import msgspec
 from typing_extensions import override
 
 from multipaxos.client.codecs import pydantic_models, pydantic_validation
-from multipaxos.client.codecs.introspection import StructuralCopy
+from multipaxos.client.codecs.differences import explain_difference
+from multipaxos.client.codecs.introspection import StructuralCopy, plain_scalar
 from multipaxos.client.codecs.origin_matching import find_origins
 from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
 from multipaxos.client.codecs.origins import StoredOrigin
@@ -23,7 +25,17 @@ from multipaxos.client.codecs.untyped import Codec, DecodedValue
 _SECRET_MASK = '"**********"'  # noqa: S105 - a mask, not a password
 """What pydantic writes in place of a SecretStr."""
 
-_encode = msgspec.json.Encoder(enc_hook=pydantic_models.model_to_json).encode
+
+def _convert_for_msgspec(value: object) -> object:
+    """Return what msgspec can encode in place of *value*, whose class it does not know."""
+    if isinstance(value, str | int | float):
+        return plain_scalar(value)
+    if isinstance(value, date):  # A subclass, such as the frozen time of a test.
+        return value.isoformat()
+    return pydantic_models.model_to_json(value)
+
+
+_encode = msgspec.json.Encoder(enc_hook=_convert_for_msgspec).encode
 
 
 class TypedCodec(Codec):
@@ -86,8 +98,14 @@ class TypedCodec(Codec):
         if self.dump(decoded.value) != decoded.initial_json:
             return True
         initial_copy = decoded.initial_copy
-        if initial_copy and _structural_copy(key, decoded.value).differs_from(initial_copy):
-            warnings.warn(f"a change to {key!r} is lost, since JSON does not show it", stacklevel=3)
+        if initial_copy is None:
+            return False
+        current_copy = _structural_copy(key, decoded.value)
+        if current_copy.fields != initial_copy.fields:
+            self.encode(key, decoded.value)  # It raises if the change would be lost, and says why.
+            return True
+        if names := current_copy.differing_attributes(initial_copy):
+            raise _lost_attribute_error(key, names)
         return False
 
     @override
@@ -107,6 +125,10 @@ class TypedCodec(Codec):
                     f"the value of {key!r} has a secret that pydantic would write as asterisks: "
                     "give that field a serializer that returns get_secret_value()"
                 )
+            raise ValueError(
+                f"the value of {key!r} would come back from JSON as another value: "
+                f"{explain_difference(value, decoded)}"
+            )
         lost_attributes: set[str] = set()
         if written.attributes:
             lost_attributes = read_back.differing_attributes(written)
@@ -114,10 +136,8 @@ class TypedCodec(Codec):
             # Ignore attributes that differ at each decoding, such as a timestamp.
             read_again = _structural_copy(key, self.decode(key, text))
             lost_attributes -= read_back.differing_attributes(read_again)
-        if lost_attributes or read_back.fields != written.fields:
-            warnings.warn(
-                f"the value of {key!r} comes back from JSON as another value", stacklevel=3
-            )
+        if lost_attributes:
+            raise _lost_attribute_error(key, lost_attributes)
         return text
 
     @override
@@ -131,6 +151,14 @@ class TypedCodec(Codec):
             return None
         _, root_origin = origins[0]
         return root_origin
+
+
+def _lost_attribute_error(key: str, names: set[str]) -> ValueError:
+    return ValueError(
+        f"the value of {key!r} would come back from JSON as another value: the attribute "
+        f"{min(names)!r} is not stored. Make it a field, or a property if it is derived from the "
+        "fields. A cached_property may hold a cache"
+    )
 
 
 def _structural_copy(key: str, value: Any, *, with_attributes: bool = True) -> StructuralCopy:

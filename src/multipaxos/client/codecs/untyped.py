@@ -6,11 +6,10 @@ subclass tracks origins.
 """
 
 import json
-import warnings
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from multipaxos.client.codecs.introspection import StructuralCopy
+from multipaxos.client.codecs.introspection import StructuralCopy, default_of
 from multipaxos.client.codecs.origins import StoredOrigin
 
 
@@ -60,8 +59,8 @@ class Codec:
         """Return whether the JSON of a value has changed since it was read."""
         return json.dumps(decoded.value) != decoded.initial_json
 
-    def encode(self, key: str, value: Any) -> str:  # noqa: ARG002 - for the subclass
-        """Return *value* as JSON. Raises or warns if it would be read back as something else."""
+    def encode(self, key: str, value: Any) -> str:
+        """Return *value* as JSON. Raises if it would be read back as another value."""
         text = json.dumps(value, allow_nan=False)
         pending = [value]
         while pending:
@@ -73,11 +72,13 @@ class Codec:
                             raise TypeError(
                                 f"JSON has only strings as keys: write {name!r} as a string"
                             )
+                    if default_of(item) is not None:
+                        raise ValueError(
+                            f"the value of {key!r} has a {type(item).__name__}, which would come "
+                            "back from JSON without its default: convert it with dict()"
+                        )
                     pending += item.values()
-                case list():
-                    pending += item
-                case tuple():
-                    warnings.warn("JSON has no tuples: this one comes back as a list", stacklevel=3)
+                case list() | tuple():
                     pending += item
         return text
 

@@ -1,0 +1,97 @@
+"""Tests that the dicts and recipes of one store cannot use each other's keys by accident."""
+
+import gc
+import sys
+import tracemalloc
+from itertools import count
+
+import pytest
+from tests.atomic.simulated_store import SimulatedStore
+
+from multipaxos import ReplicatedDict
+
+
+@pytest.mark.parametrize("prefix", ["", "cart:1", "seats", "größé"])
+def test_a_prefix_must_end_in_a_separator(store, prefix):
+    store.set(prefix + "k", "1")
+
+    with pytest.raises(ValueError, match=r"end the prefix with a separator.*allow_overlap=True"):
+        ReplicatedDict(store, prefix)
+
+    assert ReplicatedDict(store, prefix, allow_overlap=True) == {"k": 1}
+
+
+@pytest.mark.parametrize("allow_overlap", [True, False])
+def test_a_dict_without_a_prefix_is_told_where_its_data_is(store, allow_overlap):
+    with pytest.raises(TypeError, match=r'needs a prefix.*under "dict/"'):
+        ReplicatedDict(store, allow_overlap=allow_overlap)
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+@pytest.mark.parametrize(
+    "prefixes", [("a/", "a/b/"), ("a:", "a:b/c-"), ("a/", "a//"), ("/", "/a/")]
+)
+def test_a_dict_within_another_is_refused(store, prefixes, order):
+    first, second = order(prefixes)
+    living = ReplicatedDict(store, first)
+
+    with pytest.raises(ValueError, match=f"{second!r} overlap.*{first!r}.*allow_overlap=True"):
+        ReplicatedDict(store, second)
+
+    assert ReplicatedDict(store, second, allow_overlap=True) == living
+
+
+def test_equal_and_separate_prefixes_are_allowed(store):
+    everything = ReplicatedDict(store, "a/", allow_overlap=True)
+    dicts = [ReplicatedDict(store, prefix) for prefix in ("a/1/", "a/1/", "a/12/", "a/1-", "a-")]
+    ReplicatedDict(SimulatedStore(), "a/", type=int)
+
+    dicts[0]["k"] = 1
+
+    assert [*map(len, [everything, *dicts])] == [1, 1, 1, 0, 0, 0]
+
+
+def test_only_living_dicts_count(store):
+    carts = [ReplicatedDict(store, f"carts/{customer}/") for customer in ("ada", "bob")]
+    carts[0].cycle = carts[0]
+
+    carts.pop()
+    with pytest.raises(ValueError, match="overlap"):
+        ReplicatedDict(store, "carts/")
+    carts.pop()
+
+    assert ReplicatedDict(store, "carts/") == {}
+
+
+def test_a_dict_for_each_customer_leaves_nothing_behind(store):
+    def serve(customers):
+        for customer in customers:
+            ReplicatedDict(store, f"carts/{customer}/items/")
+
+    serve(range(10))
+    tracemalloc.start()
+    try:
+        serve(range(10, 2000))
+        gc.collect()
+        retained_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert retained_bytes < 20_000
+
+
+def test_the_check_takes_the_same_work_beside_many_dicts(store):
+    def count_steps():
+        steps = count()
+        profile = sys.getprofile()
+        sys.setprofile(lambda *_: next(steps))
+        try:
+            ReplicatedDict(store, "carts/new/")
+        finally:
+            sys.setprofile(profile)
+        return next(steps)
+
+    steps_alone = count_steps()
+    carts = [ReplicatedDict(store, f"carts/{customer}/") for customer in range(1000)]
+
+    assert count_steps() < steps_alone + len(carts) / 2
