@@ -38,6 +38,7 @@ MACHINE_VERSIONS = {
     (0, 12): 11,
     (0, 13): 11,
     (0, 14): 11,
+    (0, 15): 11,
 }
 """The newest version of the built-in state machines in each release."""
 POLL_SECONDS = 1.0
