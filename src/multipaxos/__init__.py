@@ -15,6 +15,7 @@ from multipaxos.moved import install_module_aliases
 
 if TYPE_CHECKING:
     from multipaxos.client import (
+        AsyncStore,
         AsyncValue,
         AuthenticationError,
         BadArgumentError,
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
         ClosedError,
         CommandError,
         Member,
+        MissedChangesError,
         NotReachableError,
         OutcomeError,
         ProtocolError,
@@ -32,6 +34,8 @@ if TYPE_CHECKING:
         ReplicatedDict,
         Snapshot,
         StaleValue,
+        Store,
+        TransactionError,
         Unknown,
         UnknownOutcomeError,
         Value,
@@ -48,6 +52,7 @@ if TYPE_CHECKING:
     from multipaxos.runtime.ports import NotStartedError, StorageError
 
 __all__ = [
+    "AsyncStore",
     "AsyncValue",
     "AuthenticationError",
     "BadArgumentError",
@@ -63,6 +68,7 @@ __all__ = [
     "Failure",
     "Map",
     "Member",
+    "MissedChangesError",
     "MultipaxosError",
     "NotReachableError",
     "NotRunningError",
@@ -77,6 +83,8 @@ __all__ = [
     "StaleValue",
     "StateMachine",
     "StorageError",
+    "Store",
+    "TransactionError",
     "Unknown",
     "UnknownOutcomeError",
     "Value",

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import pickle
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -16,8 +17,10 @@ from tests.client.fake_cluster import SocketCluster
 from multipaxos import (
     AsyncValue,
     BadArgumentError,
+    Failure,
     NotReachableError,
     ReplicatedDict,
+    TransactionError,
     UnknownOutcomeError,
     Value,
     Version,
@@ -25,6 +28,7 @@ from multipaxos import (
     connect_async,
 )
 from multipaxos.client import methods
+from multipaxos.client.calls import check_transaction_results
 from multipaxos.client.methods import AsyncMethods
 from multipaxos.client.servers import Endpoint, Identity
 from multipaxos.client.sessions.pool_builder import build_pool
@@ -32,6 +36,7 @@ from multipaxos.client.transport.asyncio_backend import Streams
 from multipaxos.client.transport.blocking_backend import BlockingBackend
 from multipaxos.configuration.config import built_in_config
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
 ENDPOINTS = [("127.0.0.1", port) for port in (7001, 7002, 7003)]
 ADDRESSES = [f"{host}:{port}" for host, port in ENDPOINTS]
@@ -65,6 +70,35 @@ def test_numbers_are_stored_as_their_digits(store: Value) -> None:
     assert store.compare_and_set("a", 6, 7)
     assert store.transaction({"a": 7}, ("INCRBY", "a", -8)) == [-1]
     assert store.get_many("a", "b", "c") == ["-1", "0.1", "200"]
+
+
+@pytest.mark.parametrize("key", ["stock", b"stock"])
+def test_a_transaction_raises_for_a_failed_command(store: Value, key: Any) -> None:
+    store.set(key, 3.0)
+
+    with pytest.raises(TransactionError, match=r"command 2 .* integer.* taken effect") as raised:
+        store.transaction({}, ("SET", "order", "ann"), ("DECR", key), ("INCR", "sales"))
+
+    failure = Failure("ERR value is not an integer or out of range")
+    assert raised.value.results == [True, failure, 1]
+    assert pickle.loads(pickle.dumps(raised.value)).results == [True, failure, 1]  # noqa: S301
+    assert store.get_many("order", "sales") == ["ann", "1"]
+
+
+def test_a_result_that_was_too_large_to_keep_is_no_failed_command() -> None:
+    with pytest.raises(UnknownOutcomeError, match="it was applied"):
+        check_transaction_results([True, RESULT_TOO_LARGE])
+
+
+def test_errors_about_wrong_calls_name_a_store(store: Any) -> None:
+    async_store: Any = AsyncValue(store._pool, timeout_seconds=1)  # noqa: SLF001
+
+    with pytest.raises(AttributeError, match=r"^'Store' object has no attribute 'incr'"):
+        store.incr("a")
+    with pytest.raises(TypeError, match=r"^Store.increment\(\) missing"):
+        store.increment()
+    with pytest.raises(TypeError, match=r"^AsyncStore.status\(\) takes"):
+        async_store.status(1)
 
 
 @pytest.mark.parametrize("value", [True, None, [1]])

@@ -22,6 +22,7 @@ from multipaxos.client import (
     OtherServerError,
     RefusedError,
     StaleValue,
+    TransactionError,
     Unknown,
     UnknownOutcomeError,
 )
@@ -381,10 +382,9 @@ def test_a_transaction_is_atomic(dictionary: Value) -> None:
     assert dictionary.transaction({"n": "1"}, *commands) is None
     assert dictionary.transaction({"n": None, "k": None}, *commands) == [1, True]
     assert dictionary.transaction({b"k": b"\xff"}, ("GET", "k"), ("GET", "n")) == [b"\xff", b"1"]
-    assert dictionary.transaction({}, ("INCR", "k"), ("DEL", "k")) == [
-        Failure("ERR value is not an integer or out of range"),
-        1,
-    ]
+    with pytest.raises(TransactionError) as raised:
+        dictionary.transaction({}, ("INCR", "k"), ("DEL", "k"))
+    assert raised.value.results == [Failure("ERR value is not an integer or out of range"), 1]
     with pytest.raises(CommandError, match="unknown command 'SING'"):
         dictionary.transaction({}, ("SET", "n", "5"), ("SING",))
     assert dictionary.get("n") == "1"

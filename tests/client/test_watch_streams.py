@@ -6,15 +6,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import islice
 from random import Random
+from typing import Any
 
 import pytest
 from tests.client.fake_cluster import A, SocketCluster
 from tests.client.test_async_value import run_with_cluster
 
-from multipaxos import AsyncValue, Change, connect
+from multipaxos import AsyncValue, Change, MissedChangesError, connect
 from multipaxos.client import AsyncWatch, ClosedError, RefusedError
 from multipaxos.client.multiplexing import watch_streams
 from multipaxos.client.multiplexing.watch_streams import DEDICATED_STREAMS_MAX
+from multipaxos.client.servers import format_endpoint
 from multipaxos.machines.dictionary import Dictionary
 
 
@@ -119,6 +121,24 @@ def test_only_watches_without_permission_are_refused(
     run_with_cluster(main, Dictionary())
 
 
+@pytest.mark.parametrize("target", [{"key": "a/1"}, {"prefix": "a/"}, {}])
+def test_a_watch_that_has_missed_changes_raises(target: dict[str, Any]) -> None:
+    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+        for number in range(3):
+            await value.set("a/1", number)
+        for server in cluster.servers.values():
+            server.first_retained_link = len(cluster.links)
+
+        with pytest.raises(MissedChangesError, match="yield_missed=True"):
+            await anext(value.watch(**target, from_link=1))
+        with connect(format_endpoint(A), open_socket=cluster.connect, timeout_seconds=60) as store:
+            with pytest.raises(MissedChangesError, match="yield_missed=True"):
+                next(store.watch(**target, from_link=1))
+            assert next(store.watch(**target, from_link=1, yield_missed=True)).missed
+
+    run_with_cluster(main, Dictionary())
+
+
 def test_a_gap_is_reported_only_to_the_watches_that_fell_into_it() -> None:
     async def main(cluster: SocketCluster, value: AsyncValue) -> None:
         keys = [f"key/{number}" for number in range(DEDICATED_STREAMS_MAX + 4)]
@@ -127,7 +147,7 @@ def test_a_gap_is_reported_only_to_the_watches_that_fell_into_it() -> None:
             await value.set("other", "1")
         for server in cluster.servers.values():
             server.first_retained_link = len(cluster.links)
-        old = [value.watch(key, from_link=1) for key in keys]
+        old = [value.watch(key, from_link=1, yield_missed=True) for key in keys]
         recent = await value.watch("key/new").__aenter__()
 
         changes = await asyncio.gather(*map(next_change, old))

@@ -29,7 +29,7 @@ def signatures() -> dict[str, list[inspect.Signature]]:
             for key, method in inspect.getmembers(member, inspect.isfunction):
                 _, *parameters = inspect.signature(method).parameters.values() or [None]
                 by_name[key].append(inspect.Signature(parameters))
-                if name == "Value":  # The client class, whose instance the manual calls "store".
+                if name == "Store":  # The client class, whose instance the manual calls "store".
                     by_name[f"store.{key}"].append(by_name[key][-1])
     return dict(by_name)
 

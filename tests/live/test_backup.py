@@ -179,7 +179,7 @@ def test_a_backup_restores_into_a_new_cluster_but_not_one_with_data(
             left_seconds = store.seconds_left("ending")
             assert left_seconds is not None
             assert 3000 < left_seconds <= 3600
-            with store.watch("greeting", from_link=old_write.link) as watch:
+            with store.watch("greeting", from_link=old_write.link, yield_missed=True) as watch:
                 assert next(watch).missed  # The watch reports a gap in the changes.
             again = store.execute("SET", "greeting", "again")
         assert isinstance(again, Chosen)

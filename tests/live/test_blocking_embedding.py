@@ -26,6 +26,7 @@ from multipaxos import (
     CommandError,
     CommandForm,
     ConfigError,
+    MissedChangesError,
     NotRunningError,
     NotStartedError,
     ReplicatedDict,
@@ -137,9 +138,20 @@ def test_a_watch_from_a_discarded_link_reports_missed_changes(
     single_server.stop()
     single_server.start()
 
-    (change,) = islice(single_server.watch("k", from_link=1), 1)
+    (change,) = islice(single_server.watch("k", from_link=1, yield_missed=True), 1)
 
     assert (change.missed, change.value) == (True, "w")
+    with pytest.raises(MissedChangesError):
+        next(single_server.watch("k", from_link=1))
+
+
+@pytest.mark.parametrize("role", ["on_change", "on_halt"])
+def test_a_callback_that_is_async_is_refused(tmp_path: Path, role: str) -> None:
+    async def callback(_: object) -> None:
+        pass
+
+    with pytest.raises(TypeError, match=f"{role} cannot be .* not async"):
+        make_server(tmp_path, "A", make_config("A"), **{role: callback})
 
 
 def test_stopping_ends_watches_and_pending_requests(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ from multipaxos.recipes.base.recipe import RecipeOptions, StoreOrSession
 LIST = "docs/reference/public-api.md"
 SHARED_PAGE_MEMBERS_MAX = 4
 """A class with more members gets its own page. A page with hundreds of signatures loads slowly."""
-FIRST = ("join", "join_async", "connect", "connect_async", "Value", "ReplicatedDict", "Lock")
+FIRST = ("join", "join_async", "connect", "connect_async", "Store", "ReplicatedDict", "Lock")
 """The names that most readers look for. The others follow in the order of the list."""
 WITH_MEMBERS = ("multipaxos", "multipaxos.client", "multipaxos.recipes", "composable_paxos")
 """The modules whose classes are shown with their methods, which makes those methods public API."""

@@ -59,7 +59,7 @@ def print_changes(
     count_max: int | None = None,
 ) -> None:
     """Print the changes that the client *store* sees from now on, at most *count_max* if given."""
-    with store.watch(key, prefix=prefix) as changes:
+    with store.watch(key, prefix=prefix, yield_missed=True) as changes:
         if not targets.as_json:
             subject = "all changes" if key is None else f"changes of {quote_string(key)}"
             if prefix:

@@ -14,7 +14,7 @@ third outcome cannot be avoided on a network: a missing answer does not mean tha
 
 Reading order:
 
-1. The API: ``value`` has the blocking client, ``Value``, and ``async_value`` the asyncio client.
+1. The API: ``value`` has the blocking client, ``Store``, and ``async_value`` the asyncio client.
    Their methods are in ``methods`` and ``base_value``, and ``calls`` converts their arguments.
 2. The core, which makes the decisions but does no I/O: ``sessions.session``,
    ``sessions.request_state``, ``servers``, ``watching`` and ``sessions.reconfiguration``.
@@ -38,25 +38,28 @@ from multipaxos.client.errors import (
     ClientError,
     ClosedError,
     CommandError,
+    MissedChangesError,
     NoReplyError,
     NotReachableError,
     OtherServerError,
     OutcomeError,
     ProtocolError,
     RefusedError,
+    TransactionError,
     UnknownOutcomeError,
 )
 from multipaxos.client.mapping import ReplicatedDict
 from multipaxos.client.member_list import Member
 from multipaxos.client.servers import Endpoint, Identity
-from multipaxos.client.value import Value, Watch, connect
+from multipaxos.client.value import Store, Value, Watch, connect
 from multipaxos.client.watching import Change
 from multipaxos.client.wire import Request
 
 if TYPE_CHECKING:
-    from multipaxos.client.async_value import AsyncValue, AsyncWatch, connect_async
+    from multipaxos.client.async_value import AsyncStore, AsyncValue, AsyncWatch, connect_async
 
 __all__ = [
+    "AsyncStore",
     "AsyncValue",
     "AsyncWatch",
     "AuthenticationError",
@@ -71,6 +74,7 @@ __all__ = [
     "HistoryLink",
     "Identity",
     "Member",
+    "MissedChangesError",
     "NoReplyError",
     "NotReachableError",
     "OtherServerError",
@@ -84,6 +88,8 @@ __all__ = [
     "RequestID",
     "Snapshot",
     "StaleValue",
+    "Store",
+    "TransactionError",
     "Unknown",
     "UnknownOutcomeError",
     "Value",
@@ -96,7 +102,7 @@ __all__ = [
 
 def __getattr__(name: str) -> Any:
     """Load the asyncio names on first use."""
-    if name not in {"AsyncValue", "AsyncWatch", "connect_async"}:
+    if name not in {"AsyncStore", "AsyncValue", "AsyncWatch", "connect_async"}:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from multipaxos.client import async_value  # noqa: PLC0415 - it imports asyncio
 

@@ -1,7 +1,8 @@
-"""The asyncio client: ``AsyncValue`` has the same methods as the blocking ``Value``."""
+"""The asyncio client: ``AsyncStore`` has the same methods as the blocking ``Store``."""
 # ruff: noqa: SLF001 - these classes publish the private coroutines of BaseValue
 
 from collections.abc import AsyncIterator, Generator, Mapping
+from inspect import getmembers, isfunction
 from typing import Any, Self
 
 from typing_extensions import override
@@ -21,7 +22,7 @@ from multipaxos.client.transport.asyncio_backend import (
     ConnectStreams,
     connect_streams,
 )
-from multipaxos.client.watching import Change, link_before, newest_link
+from multipaxos.client.watching import Change, link_before, newest_link, raise_if_missed
 
 
 def connect_async(  # noqa: PLR0913 - the same arguments as connect
@@ -63,29 +64,29 @@ def connect_async(  # noqa: PLR0913 - the same arguments as connect
         has_custom_connect=open_streams is not connect_streams,
         routes_to_master=True,
     )
-    return Connecting(AsyncValue(pool, timeout_seconds=check_timeout(timeout_seconds)))
+    return Connecting(AsyncStore(pool, timeout_seconds=check_timeout(timeout_seconds)))
 
 
 class Connecting:
-    """An :class:`AsyncValue` that is not connected yet: ``await`` it, or use ``async with``."""
+    """An :class:`AsyncStore` that is not connected yet: ``await`` it, or use ``async with``."""
 
-    def __init__(self, value: "AsyncValue") -> None:
+    def __init__(self, value: "AsyncStore") -> None:
         self._value = value
 
-    def __await__(self) -> Generator[Any, Any, "AsyncValue"]:
+    def __await__(self) -> Generator[Any, Any, "AsyncStore"]:
         """Connect. Raises NotReachableError or AuthenticationError if that fails."""
         return self._value._connect().__await__()
 
-    async def __aenter__(self) -> "AsyncValue":
+    async def __aenter__(self) -> "AsyncStore":
         return await self
 
     async def __aexit__(self, *_: object) -> None:
         await self._value.close()
 
 
-class AsyncValue(BaseValue, AsyncMethods):
+class AsyncStore(BaseValue, AsyncMethods):
     """
-    The asyncio version of the client :class:`multipaxos.Value`. Use it in one loop at a time.
+    The asyncio version of :class:`multipaxos.Store`. Use it in one loop at a time.
 
     If a task is cancelled during a call, that call may or may not take effect.
     """
@@ -104,6 +105,7 @@ class AsyncValue(BaseValue, AsyncMethods):
         *,
         prefix: StrOrBytes | None = None,
         from_link: int | None = None,
+        yield_missed: bool = False,
     ) -> "AsyncWatch":
         """
         Return an iterator over the changes of *key*, of the keys with *prefix*, or of everything.
@@ -112,7 +114,8 @@ class AsyncValue(BaseValue, AsyncMethods):
         server fails, the watch continues at another server.
 
         *from_link* is the number of an entry in the cluster's replicated log. If it is given, the
-        watch starts with that entry's changes. :meth:`Value.watch` has the details.
+        watch starts with that entry's changes. A watch that has missed changes raises
+        MissedChangesError, unless *yield_missed* is true. :meth:`Store.watch` has the details.
 
         >>> async def main():
         ...     async with connect_async("127.0.0.1:7001") as value, value.watch() as changes:
@@ -127,6 +130,7 @@ class AsyncValue(BaseValue, AsyncMethods):
             key=key,
             prefix=prefix,
             from_link=from_link,
+            yield_missed=yield_missed,
             timeout_seconds=self.timeout_seconds,
             coalescer=self._coalescer,
         )
@@ -136,6 +140,15 @@ class AsyncValue(BaseValue, AsyncMethods):
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+
+AsyncValue = AsyncStore
+"""Another name for :class:`AsyncStore`."""
+
+# Python's errors about wrong arguments would otherwise name the internal base classes.
+for _name, _method in getmembers(AsyncStore, isfunction):
+    if not _name.startswith("_"):
+        _method.__qualname__ = f"AsyncStore.{_name}"
 
 
 class AsyncWatch(AsyncIterator[Change]):
@@ -152,13 +165,15 @@ class AsyncWatch(AsyncIterator[Change]):
         key: StrOrBytes | None,
         prefix: StrOrBytes | None = None,
         from_link: int | None = None,
+        yield_missed: bool = False,
         timeout_seconds: float,
         coalescer: CallCoalescer[Any] | None = None,
     ) -> None:
-        """Set up a watch on the session pool *lanes*. Applications use :meth:`AsyncValue.watch`."""
+        """Set up a watch on the session pool *lanes*. Applications use :meth:`AsyncStore.watch`."""
         self._pool = lanes
         self._key = key
         self._prefix = prefix
+        self._yields_missed = yield_missed
         self._timeout_seconds = timeout_seconds
         self._coalescer = coalescer or AsyncCoalescer(lanes)
         self._is_closed = False
@@ -176,6 +191,8 @@ class AsyncWatch(AsyncIterator[Change]):
         except ClosedError:
             raise StopAsyncIteration from None
         assert change is not None, "there is no timeout"
+        if not self._yields_missed:
+            raise_if_missed(change)
         return change
 
     async def close(self) -> None:

@@ -38,7 +38,7 @@ TIMEOUT_SECONDS = 5.0
 
 class BaseValue:
     """
-    The base class of the two clients, :class:`Value` and :class:`AsyncValue`.
+    The base class of the two clients, :class:`Store` and :class:`AsyncStore`.
 
     In the examples, ``dictionary`` is the client of a key-value store, and ``value`` of a cluster
     that stores a single string. ``Chosen`` holds a command's log position (link) and its result.

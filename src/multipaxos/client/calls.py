@@ -15,6 +15,7 @@ from multipaxos.client.errors import (
     OutcomeError,
     ProtocolError,
     RefusedError,
+    TransactionError,
     UnknownOutcomeError,
 )
 from multipaxos.client.servers import check_timeout
@@ -137,6 +138,20 @@ def result_or_raise(outcome: Outcome) -> Result:
     :func:`chosen_or_raise` chooses the error.
     """
     return chosen_or_raise(outcome).result
+
+
+def check_transaction_results(results: Sequence[Any]) -> None:
+    """Raise if any of the *results* of a transaction that was applied is a failure, or was lost."""
+    for number, result in enumerate(results, start=1):
+        if isinstance(result, Failure) and result != RESULT_TOO_LARGE:
+            raise TransactionError(
+                f"command {number} of the transaction has failed: "
+                f"{result.text.removeprefix('ERR ')}. The other commands have taken effect, unless "
+                "they failed too: see this error's attribute 'results'",
+                results=results,
+            )
+    if RESULT_TOO_LARGE in results:
+        raise UnknownOutcomeError(RESULT_LOST)
 
 
 def get_command(method: str, key: Sequence[StrOrBytes]) -> tuple[StrOrBytes, ...]:

@@ -3,16 +3,16 @@
 from abc import abstractmethod
 from typing import Any
 
-from multipaxos.client.value import Value
+from multipaxos.client.value import Store
 
 
 def _from_real_client(name: str) -> Any:
     return property(lambda deferred: getattr(deferred.open(), name))
 
 
-class DeferredValue(Value):
+class DeferredValue(Store):
     """
-    A ``Value`` on which dicts, recipes and atomic functions can be built at import.
+    A ``Store`` on which dicts, recipes and atomic functions can be built at import.
 
     Their constructors must not use it. A subclass provides ``timeout_seconds``.
     """
@@ -26,5 +26,5 @@ class DeferredValue(Value):
         """Open nothing yet."""
 
     @abstractmethod
-    def open(self) -> Value:
+    def open(self) -> Store:
         """Return the client whose connections this one uses. Each call needs it."""

@@ -12,11 +12,16 @@ The exceptions of the client library.
         ├── ProtocolError          the peer speaks another protocol or version
         ├── NoReplyError           a request was sent and not answered
         ├── ClosedError            this client was closed before
+        ├── MissedChangesError     a watch has skipped changes that no server has any more
         └── OutcomeError           a request ended without a result:
             ├── RefusedError           it is not in the replicated log and never will be
             ├── CommandError           the command cannot be done, for the reason given
+            │   └── TransactionError       one command failed, and the others took effect
             └── UnknownOutcomeError    it may have been done, or may be done later
 """
+
+from collections.abc import Sequence
+from typing import Any
 
 from multipaxos.chain.outcomes import Code
 from multipaxos.errors import MultipaxosError
@@ -64,6 +69,10 @@ class ClosedError(ClientError):
     """The client is closed."""
 
 
+class MissedChangesError(ClientError):
+    """A watch has skipped changes, because no server has them any more. Read the keys again."""
+
+
 class OutcomeError(ClientError):
     """A request ended without a result; the message says why."""
 
@@ -79,6 +88,19 @@ class RefusedError(OutcomeError):
 
 class CommandError(OutcomeError):
     """The command failed: its arguments are invalid, or do not fit the stored value."""
+
+
+class TransactionError(CommandError):
+    """
+    A command of a transaction failed. The other commands have taken effect.
+
+    *results* has the result of each command, which is a ``Failure`` if that command failed.
+    """
+
+    def __init__(self, *arguments: object, results: Sequence[Any] = ()) -> None:
+        """Create the error."""
+        super().__init__(*arguments)
+        self.results = list(results)
 
 
 class UnknownOutcomeError(OutcomeError):

@@ -1,7 +1,7 @@
 """
 The methods of a *store*: the object through which a program uses the replicated data.
 
-The network client, ``Value``, is one kind of store. The methods are written as coroutines that
+The network client, ``Store``, is one kind of store. The methods are written as coroutines that
 build on ``execute``. :class:`BlockingMethods` generates blocking versions from the same code. In
 the examples, ``value`` and ``dictionary`` are blocking stores.
 """
@@ -28,6 +28,7 @@ from multipaxos.client.calls import (
     StrOrBytes,
     Timeout,
     Version,
+    check_transaction_results,
     chosen_or_raise,
     compare_and_set_command,
     countdown,
@@ -371,6 +372,9 @@ class AsyncMethods(BaseStore):
         None if the key must not exist. If any key differs, do nothing and return None. Otherwise,
         run the commands once and return their results.
 
+        If a command fails, this raises TransactionError, which has all results. As in Redis, the
+        other commands have then taken effect.
+
         >>> dictionary.set("stock", "3")
         True
         >>> dictionary.transaction({"stock": "3"}, ("DECR", "stock"), ("SET", "order:17", "ann"))
@@ -383,7 +387,10 @@ class AsyncMethods(BaseStore):
             commands,  # type: ignore[arg-type]
         )
         results = await self._execute_typed(command, timeout_seconds, tuple, NoneType)
-        return None if results is None else list(results)
+        if results is None:
+            return None
+        check_transaction_results(results)
+        return list(results)
 
     async def keys(
         self, pattern: StrOrBytes = "*", *, timeout_seconds: Timeout = None

@@ -1,5 +1,5 @@
-"""The blocking client, which threads may share: ``connect`` and the ``Value`` that it returns."""
-# ruff: noqa: SLF001 - Value publishes the private coroutines of BaseValue
+"""The blocking client, which threads may share: ``connect`` and the ``Store`` that it returns."""
+# ruff: noqa: SLF001 - Store publishes the private coroutines of BaseValue
 
 import socket
 from abc import ABC, abstractmethod
@@ -21,7 +21,7 @@ from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.sessions.pool_builder import AddressesOrConfig, OptionalPath, build_pool
 from multipaxos.client.transport.backend import blocking, run_blocking
 from multipaxos.client.transport.blocking_backend import BlockingBackend, Connect
-from multipaxos.client.watching import Change, link_before, newest_link
+from multipaxos.client.watching import Change, link_before, newest_link, raise_if_missed
 
 
 def connect(  # noqa: PLR0913 - all but the first are optional keyword arguments
@@ -37,7 +37,7 @@ def connect(  # noqa: PLR0913 - all but the first are optional keyword arguments
     tls_certificate_file: OptionalPath = None,
     tls_key_file: OptionalPath = None,
     open_socket: Connect = socket.create_connection,
-) -> "Value":
+) -> "Store":
     """
     Connect to the servers at *addresses*, and return a client for their replicated data.
 
@@ -82,14 +82,14 @@ def connect(  # noqa: PLR0913 - all but the first are optional keyword arguments
     return connect_pool(pool, check_timeout(timeout_seconds))
 
 
-def connect_pool(pool: SessionPool, timeout_seconds: float) -> "Value":
+def connect_pool(pool: SessionPool, timeout_seconds: float) -> "Store":
     """Connect through *pool*, whose sessions must use blocking sockets."""
-    return run_blocking(Value(pool, timeout_seconds=timeout_seconds)._connect())
+    return run_blocking(Store(pool, timeout_seconds=timeout_seconds)._connect())
 
 
-class Value(BaseValue, BlockingMethods):
+class Store(BaseValue, BlockingMethods):
     """
-    A blocking client for the replicated data. Create it with :func:`connect`; threads may share it.
+    The blocking store that :func:`connect` and ``join`` return; threads may share it.
 
     The data consists of keys with string values, plus one extra value that has no key. The methods
     ``get``, ``set``, ``compare_and_set`` and ``stale_get`` use that extra value if you give no key.
@@ -132,6 +132,7 @@ class Value(BaseValue, BlockingMethods):
         *,
         prefix: StrOrBytes | None = None,
         from_link: int | None = None,
+        yield_missed: bool = False,
     ) -> "Watch":
         """
         Return an iterator over the changes to the data from now on.
@@ -142,10 +143,12 @@ class Value(BaseValue, BlockingMethods):
         *from_link* is the number of an entry in the cluster's replicated log. It sets where the
         watch starts:
 
-        - With *from_link*, the watch starts with that entry's changes. If no server has them any
-          more, the first change that is yielded has its *missed* attribute set.
+        - With *from_link*, the watch starts with that entry's changes.
         - Without *from_link*, this call first asks for the current log position, so it raises an
           error during an outage.
+
+        If the watch needs changes that no server has any more, the iterator raises
+        MissedChangesError. With *yield_missed*, it yields a change with *missed* set instead.
 
         If a server fails, the watch continues at another server, or waits until one is reachable.
         The iterator raises OtherServerError if all servers now hold another cluster's data. To end
@@ -164,13 +167,17 @@ class Value(BaseValue, BlockingMethods):
             link = run_blocking(newest_link(self._pool.servers, key, prefix, execute))
         else:
             link = link_before(from_link)
-        return Watch(self._pool, link=link, key=key, prefix=prefix)
+        return Watch(self._pool, link=link, key=key, prefix=prefix, yield_missed=yield_missed)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+Value = Store
+"""Another name for :class:`Store`."""
 
 
 class BaseWatch(Iterator[Change], ABC):
@@ -214,19 +221,24 @@ class Watch(BaseWatch):
         link: int,
         key: StrOrBytes | None,
         prefix: StrOrBytes | None = None,
+        yield_missed: bool = False,
     ) -> None:
         """
         Watch through the session pool *lanes*, starting after log entry number *link*.
 
-        Applications should use :meth:`Value.watch`.
+        Applications should use :meth:`Store.watch`.
         """
         self._clock = lanes.clock
+        self._yields_missed = yield_missed
         self._subscription = Subscription(lanes, link, key, prefix)
 
     @override
     def next(self, timeout_seconds: float | None = None) -> Change | None:
         seconds = inf if timeout_seconds is None else check_timeout(timeout_seconds)
-        return run_blocking(self._subscription.next_change(self._clock() + seconds))
+        change = run_blocking(self._subscription.next_change(self._clock() + seconds))
+        if not self._yields_missed:
+            raise_if_missed(change)
+        return change
 
     @override
     def close(self) -> None:

@@ -19,6 +19,7 @@ from multipaxos.client.errors import (
     BadArgumentError,
     ClientError,
     CommandError,
+    MissedChangesError,
     NoReplyError,
     NotReachableError,
     OtherServerError,
@@ -77,7 +78,8 @@ class Change:
     is then the whole state, in JSON's types.
 
     *missed* is true if changes were skipped, because no server has them all any more. Then *value*
-    is the key's current value, or None if more than one key is watched.
+    is the key's current value, or None if more than one key is watched. A watch yields such a
+    change only with *yield_missed*.
     """
 
     link: int
@@ -85,6 +87,16 @@ class Change:
     key: Any
     value: Any
     missed: bool = False
+
+
+def raise_if_missed(change: Change | None) -> None:
+    """Raise MissedChangesError if *change* reports that changes were skipped."""
+    if change is not None and change.missed:
+        raise MissedChangesError(
+            "this watch has missed changes that no server has any more: read the keys again, and "
+            "start a new watch. With yield_missed=True, a watch yields a change whose attribute "
+            "'missed' is true instead"
+        )
 
 
 class WatchTarget(NamedTuple):

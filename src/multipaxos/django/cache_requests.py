@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from math import inf
 from typing import Any, TypeAlias
 
-from multipaxos import Failure
 from multipaxos.client import ClientError, CommandError, RefusedError
 from multipaxos.django.cache_copies import cache_copies
 from multipaxos.django.cache_eviction import PREFIX, evict, is_check_due
@@ -76,11 +75,11 @@ def _write_or_get_refusal(writes: list[Write]) -> str:
     try:
         if len(writes) == 1:
             breaker.store.call(*writes[0], timeout_seconds=timeout_seconds)
-            return ""
-        results = breaker.store.transaction({}, *writes, timeout_seconds=timeout_seconds)
+        else:
+            breaker.store.transaction({}, *writes, timeout_seconds=timeout_seconds)
     except (CommandError, RefusedError) as error:
         return str(error)
-    return next((result.text for result in results or () if isinstance(result, Failure)), "")
+    return ""
 
 
 def call(*command: Any) -> Any:

@@ -127,11 +127,14 @@ class BlockingReplicatedValue(BlockingMethods):
         *,
         prefix: StrOrBytes | None = None,
         from_link: int | None = None,
+        yield_missed: bool = False,
     ) -> "BlockingWatch":
         """Return an iterator over changes. See :meth:`ReplicatedValue.watch`."""
 
         async def start_watch() -> LocalWatch:
-            return self._value.watch(key, prefix=prefix, from_link=from_link)
+            return self._value.watch(
+                key, prefix=prefix, from_link=from_link, yield_missed=yield_missed
+            )
 
         return BlockingWatch(self._run_in_loop(start_watch), self._require_thread())
 

@@ -11,7 +11,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.client import Change
 from multipaxos.client.calls import StrOrBytes, to_strings
 from multipaxos.client.errors import CommandError
-from multipaxos.client.watching import link_before
+from multipaxos.client.watching import link_before, raise_if_missed
 from multipaxos.client.wire import decode_stored_value, strings_to_bytes
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.embedding.event_loop import EventLoop, LoopFuture
@@ -41,6 +41,8 @@ class LocalWatch(AsyncIterator[Change]):
         key: StrOrBytes | None,
         prefix: StrOrBytes | None = None,
         from_link: int | None = None,
+        *,
+        yield_missed: bool = False,
     ) -> None:
         """Start with the next change, or with the changes in *from_link*."""
         if key is not None:
@@ -59,6 +61,7 @@ class LocalWatch(AsyncIterator[Change]):
         self._buffered: list[Change] = []
         self._wakeup: LoopFuture[None] | None = None
         self._is_closed = False
+        self._yields_missed = yield_missed
         self._from_link = from_link or 0
         if from_link is not None:
             position = ChangePosition(link_before(from_link), END_OF_LINK)
@@ -77,6 +80,8 @@ class LocalWatch(AsyncIterator[Change]):
             if not self._buffered:
                 await self._wait_for_change()
         change = self._buffered.pop(0)
+        if not self._yields_missed:
+            raise_if_missed(change)
         if self._wants_bytes:
             return replace(
                 change, key=strings_to_bytes(change.key), value=strings_to_bytes(change.value)

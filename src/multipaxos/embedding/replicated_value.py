@@ -33,6 +33,7 @@ from multipaxos.client.sessions.reconfiguration import (
     ServerOperations,
     reconfigure,
 )
+from multipaxos.client.user_functions import check_function, check_has_run
 from multipaxos.client.wire import (
     decode_stored_value,
     has_bytes,
@@ -98,8 +99,8 @@ class EmbeddedOptions(TypedDict, total=False):
     directory: Path | str | None
     trace: Path | str | None
     timeout_seconds: float
-    on_change: Callable[[Change], None] | None
-    on_halt: Callable[[str], None] | None
+    on_change: Callable[[Change], object] | None
+    on_halt: Callable[[str], object] | None
     restarts: bool
     reactor: Any
 
@@ -141,8 +142,8 @@ class ReplicatedValue(AsyncMethods):
         directory: Path | str | None = None,
         trace: Path | str | None = None,
         timeout_seconds: float = TIMEOUT_SECONDS,
-        on_change: Callable[[Change], None] | None = None,
-        on_halt: Callable[[str], None] | None = None,
+        on_change: Callable[[Change], object] | None = None,
+        on_halt: Callable[[str], object] | None = None,
         restarts: bool = False,
         reactor: Any = None,
     ) -> None:
@@ -160,6 +161,9 @@ class ReplicatedValue(AsyncMethods):
                 f"timeout_seconds must be above 0 and at most {SECONDS_MAX:g}, not "
                 f"{timeout_seconds!r}"
             )
+        for role, callback in (("on_change", on_change), ("on_halt", on_halt)):
+            if callback is not None:
+                check_function(callback, role=role, may_be_async=False)
         self.options = ServerOptions(
             config=config,
             uid=uid,
@@ -448,6 +452,7 @@ class ReplicatedValue(AsyncMethods):
         *,
         prefix: StrOrBytes | None = None,
         from_link: int | None = None,
+        yield_missed: bool = False,
     ) -> LocalWatch:
         """
         Return an iterator over all changes from now on: of *key*, or of everything.
@@ -455,10 +460,11 @@ class ReplicatedValue(AsyncMethods):
         With *prefix*, watch all keys that start with it. With *from_link*, begin with the changes
         of that link.
 
-        If this server skips links in a catch-up, it yields one Change with *missed* set.
+        If this server skips links in a catch-up, the iterator raises MissedChangesError. With
+        *yield_missed*, it yields one Change with *missed* set instead.
         """
         server, event_loop = self._require_running()
-        return LocalWatch(server, event_loop, key, prefix, from_link)
+        return LocalWatch(server, event_loop, key, prefix, from_link, yield_missed=yield_missed)
 
     # -- internals ---------------------------------------------------------------------------------
 
@@ -531,7 +537,7 @@ class ReplicatedValue(AsyncMethods):
         while self._undelivered:
             change = self._undelivered[0]
             try:
-                self._on_change(change)
+                check_has_run(self._on_change(change), role="on_change")
             except BaseException:
                 # The loop reports the exception; deliver the rest in its next iteration.
                 if len(self._undelivered) > 1 and self._event_loop is not None:
@@ -553,7 +559,7 @@ class ReplicatedValue(AsyncMethods):
         if self._on_halt is None:
             self._warn(f"it has stopped: {reason}")
         else:
-            self._on_halt(reason)
+            check_has_run(self._on_halt(reason), role="on_halt")
 
     def _shut_down(self, reason: str) -> None:
         server = self.server

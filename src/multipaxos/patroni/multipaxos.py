@@ -336,7 +336,7 @@ class Multipaxos(dcs.AbstractDCS):
             with (
                 suppress(ClientError),
                 connect() as store,
-                store.watch(prefix=self.client_path("")) as watch,
+                store.watch(prefix=self.client_path(""), yield_missed=True) as watch,
             ):
                 if has_waited:
                     self.event.set()  # Anything may have changed meanwhile.

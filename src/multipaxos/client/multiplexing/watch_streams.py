@@ -301,7 +301,7 @@ class Subscription:
         """
         with self._pool.lock:
             if self._is_closed or self._pool.is_closed:
-                raise ClosedError("this client is closed")
+                raise ClosedError("this store is closed")
             stream = self.stream
             if stream is None and not self.changes:
                 stream = self._join_stream()  # This may deliver the stream's recent changes.

@@ -146,7 +146,7 @@ class SessionPool:
         if (granted := self._stop_waiting(waiter)) is not None:
             return granted
         if self.is_closed:
-            raise ClosedError("this client is closed")
+            raise ClosedError("this store is closed")
         raise NotReachableError(
             f"all {SESSIONS_MAX} connections of this client were busy with other calls"
         )

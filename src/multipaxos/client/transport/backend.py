@@ -9,7 +9,7 @@ the coroutines never suspend, and :func:`blocking` can run them without an event
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
-from inspect import Signature, getmembers, signature
+from inspect import Signature, getmembers, signature, unwrap
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 import hiredis
@@ -60,7 +60,9 @@ def _signature_error_message(owner: type, method: Callable[..., Any], error: Typ
     ]
     names = (name for name, member in getmembers(owner) if member is method)
     name = f"{owner.__name__}.{next(names, method.__name__)}"
-    return f"{str(error).replace(method.__qualname__, name)}. Call {name}{Signature(public)}"
+    return (
+        f"{str(error).replace(unwrap(method).__qualname__, name)}. Call {name}{Signature(public)}"
+    )
 
 
 run_blocking: Callable[[Awaitable[A]], A] = blocking(lambda coroutine: coroutine)
@@ -201,7 +203,7 @@ class IOBackend(ABC):
     def _raise_if_closed(self) -> None:
         if self._closed.is_set():
             self.disconnect()
-            raise ClosedError("this client is closed")
+            raise ClosedError("this store is closed")
 
     def _require_connection(self) -> Any:
         if (connection := self._connection) is None:

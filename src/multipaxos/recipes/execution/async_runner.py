@@ -1,7 +1,9 @@
 """Provides waiting and background jobs under asyncio, for recipes such as locks and queues."""
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from typing import Any, cast
 
 from typing_extensions import override
@@ -46,13 +48,29 @@ class AsyncRunner(RecipeRunner):
         try:
             return await none_on_timeout(seconds, anext(watch))
         except StopAsyncIteration:
-            raise ClosedError("this client is closed") from None
+            raise ClosedError("this store is closed") from None
 
     async def run_job(self, work: JobFunction) -> None:
         """Do *work* as a job, in the calling task."""
         # The job sends its requests through `call`. The limiter caps how many run concurrently.
         with RecipeCall(self, self.job_limiter) as call:
             await work(call)
+
+    async def run_in_thread(self, work: Callable[[], object]) -> object:
+        """Return the result of *work*. A thread cannot be cancelled, so a cancellation waits."""
+        loop = asyncio.get_running_loop()
+        has_ended = asyncio.Event()
+        # Long jobs could fill the loop's default executor, which also resolves the servers' names.
+        executor = ThreadPoolExecutor(1, thread_name_prefix="multipaxos job")
+        future = executor.submit(copy_context().run, work)
+        executor.shutdown(wait=False)
+        future.add_done_callback(lambda _: loop.call_soon_threadsafe(has_ended.set))
+        try:
+            await has_ended.wait()
+        except asyncio.CancelledError:
+            await has_ended.wait()
+            raise
+        return future.result()
 
     async def run_until_event(self, event: Any, work: Awaitable[object]) -> None:
         """Await *work*, but cancel it once *event* is set."""

@@ -268,7 +268,9 @@ class RecipeCall:
         old_watch, self._watch = self._watch, None
         self._watch_from_link = from_link
         with suppress(NotReachableError):  # An embedded server is restarting.
-            self._watch = self._runner.store.watch(key, prefix=prefix, from_link=from_link)
+            self._watch = self._runner.store.watch(
+                key, prefix=prefix, from_link=from_link, yield_missed=True
+            )
         self._close_watch(old_watch)  # Only now, so that the new watch reuses its connection.
 
     async def next_change(self, deadline: Deadline) -> Change | None:

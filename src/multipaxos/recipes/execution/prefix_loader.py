@@ -12,7 +12,7 @@ from weakref import WeakSet, ref
 
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.transport.backend import run_blocking
-from multipaxos.client.value import Value
+from multipaxos.client.value import Store
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
 from multipaxos.system.forking import restart_after_fork
@@ -61,11 +61,11 @@ class Preloader:
     inherits what its parent had loaded.
     """
 
-    def __init__(self, store: Value, pool: SessionPool, prefix: str) -> None:
+    def __init__(self, store: Store, pool: SessionPool, prefix: str) -> None:
         self.loaded: LoadedKeys | None = None
         self._store = store
         self._prefix = prefix
-        self._runner = ThreadRunner(Value(pool, timeout_seconds=store.timeout_seconds))
+        self._runner = ThreadRunner(Store(pool, timeout_seconds=store.timeout_seconds))
         _preloaders.add(self)
         self._start()
 

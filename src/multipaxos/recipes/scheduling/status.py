@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from multipaxos.client.value import Value
+from multipaxos.client.value import Store
 from multipaxos.machines.keyspace.lock_records import LAST_RUN_SUFFIX
 from multipaxos.recipes.scheduling.schedule_record import (
     LOCK_SUFFIX,
@@ -57,7 +57,7 @@ class ScheduleStatus:
         return self.last_run is not None and self.last_run.outcome in ("raised", "died")
 
 
-def read_schedules(store: Value, keys: Sequence[str], now: float) -> Iterator[ScheduleStatus]:
+def read_schedules(store: Store, keys: Sequence[str], now: float) -> Iterator[ScheduleStatus]:
     """Yield the status of each of the schedules *keys* that has a record."""
     for first in range(0, len(keys), SCHEDULES_PER_REQUEST):
         batch = keys[first : first + SCHEDULES_PER_REQUEST]

@@ -216,6 +216,10 @@ class ClientProgram(AsyncRunner):
         await self.wait(event.is_set, seconds)
 
     @override
+    async def run_in_thread(self, work: Callable[[], object]) -> object:
+        return work()  # Virtual time has no threads.
+
+    @override
     async def run_until_event(self, event: TaskSignal, work: Awaitable[object]) -> None:
         # Ignore *event*, which asks to cancel the work when its lock is lost. Simulated work
         # checks for itself whether it still holds the lock.
@@ -255,8 +259,11 @@ class ClientProgram(AsyncRunner):
             return Unknown(reason="no server answered in time")
         return call.outcome
 
-    def watch(self, key: str | None, *, prefix: str | None, from_link: int) -> "SimulatedWatch":
+    def watch(
+        self, key: str | None, *, prefix: str | None, from_link: int, yield_missed: bool
+    ) -> "SimulatedWatch":
         """Return an object that reports changes to *key*, or else to all keys with *prefix*."""
+        assert yield_missed, "recipes reread their keys after missed changes"
         if key is not None:
             return SimulatedWatch(self, key.__eq__, from_link)
         return SimulatedWatch(
