@@ -23,6 +23,14 @@ _FIELD_EXAMPLES = {
     "bad month": "1 to 12 or JAN to DEC, as in NOV-DEC,JAN-FEB",
     "bad day-of-week": "0 to 7 or SUN to SAT, as in MON-FRI or FRI-SAT,SUN",
 }
+_FIELD_SIZES = {
+    "second": 60,
+    "minute": 60,
+    "hour": 24,
+    "day of the month": 31,
+    "month": 12,
+    "day of the week": 7,
+}
 _FIELDS_DESCRIPTION = (
     "minute, hour, day of the month, month and day of the week, without a year or a command"
 )
@@ -45,6 +53,7 @@ def parse_cron(cron: str, *, has_zone: bool) -> str:
     except (CronSimError, StopIteration) as error:
         advice = _correction_hint(cron, str(error).lower() or "it never matches")
         raise ValueError(f"{cron!r} is not a cron expression like '30 2 * * *': {advice}") from None
+    _check_steps(expression)
     if has_zone and _TIME_OF_DAY_WITH_SECONDS.fullmatch(expression):
         without_seconds = " ".join(expression.split()[1:])
         raise ValueError(
@@ -52,6 +61,23 @@ def parse_cron(cron: str, *, has_zone: bool) -> str:
             f"leave out the seconds, as in {without_seconds!r}"
         )
     return expression
+
+
+def _check_steps(expression: str) -> None:
+    # Cron counts a step anew in each hour, day and so on. The field for seconds may be missing.
+    fields = zip(reversed(expression.split()), reversed(_FIELD_SIZES.items()), strict=False)
+    for field, (name, size) in fields:
+        if any(int(step) > size for step in re.findall(r"/([0-9]+)", field)):
+            raise ValueError(
+                f"{expression!r} would run more often than it says, because a step for the {name} "
+                f"cannot exceed {size}: give the interval as every_seconds instead of cron"
+            )
+
+
+def has_time_of_day(expression: str) -> bool:
+    """Return whether neither the minute nor the hour of *expression* begins with a star."""
+    minute, hour, *_ = expression.split()[-5:]
+    return not (minute.startswith("*") or hour.startswith("*"))
 
 
 def _correction_hint(cron: str, problem: str) -> str:

@@ -1,20 +1,23 @@
 """Computes when a scheduled job is due. All times are milliseconds since the Unix epoch."""
 
 from collections.abc import Iterator
-from datetime import datetime, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
+from heapq import merge
 from itertools import count, islice, takewhile
 from math import inf
 
 from cronsim import CronSim
 
 from multipaxos.recipes.locking.once_per_period import resolve_zone
-from multipaxos.recipes.scheduling.cron import parse_cron, shortest_gap_seconds
+from multipaxos.recipes.scheduling.cron import has_time_of_day, parse_cron, shortest_gap_seconds
 from multipaxos.recipes.scheduling.schedule_record import Timetable
 from multipaxos.recipes.scheduling.time_zones import FoldAwareZone, zone_name
 
 SKIPPED_COUNT_MAX = 10_000
 """Counting of skipped due times stops here, because a year can have millions of them."""
 EVERY_SECONDS_MIN = 0.001
+SEARCH_YEARS_MAX = 50
+"""The search for a due time ends after this many years, as in cronsim."""
 
 
 class DueTimes:
@@ -78,9 +81,36 @@ class DueTimes:
             first_ms = time_ms - time_ms % self._interval_ms + self._interval_ms
             yield from count(first_ms, self._interval_ms)
             return
-        for moment in CronSim(self._cron, datetime.fromtimestamp(time_ms / 1000, self._cron_zone)):
+        start = datetime.fromtimestamp(time_ms / 1000, self._cron_zone)
+        moments: Iterator[datetime]
+        if self._cron_zone is UTC or has_time_of_day(self._cron):
+            moments = CronSim(self._cron, start)
+        else:
+            # cronsim's own search may never end if the clocks change in the middle of an hour.
+            passes = (_matches_on_wall_clock(self._cron, start, fold=fold) for fold in (0, 1))
+            moments = merge(*passes, key=datetime.timestamp)
+        for moment in moments:
             due_ms = round(1000 * moment.timestamp())
             # In the hour that is repeated in autumn, a later local time may be an earlier instant.
             if due_ms > time_ms:
                 time_ms = due_ms
                 yield due_ms
+        raise ValueError(f"{self._cron!r} is never due in the zone {zone_name(self._zone)}")
+
+
+def _matches_on_wall_clock(cron: str, start: datetime, *, fold: int) -> Iterator[datetime]:
+    """
+    Yield the times at which the clocks of *start*'s zone match *cron*, from *start* or earlier on.
+
+    A time that the clocks skip is left out. *fold* selects one occurrence of a repeated time.
+    """
+    zone = start.tzinfo
+    # If the clocks are about to go back, earlier times of day are still to come.
+    repeated_seconds = start.replace(fold=fold).timestamp() - start.timestamp()
+    earliest = start.replace(tzinfo=None) - timedelta(seconds=repeated_seconds)
+    for local in CronSim(cron, earliest):
+        if local.year > start.year + SEARCH_YEARS_MAX:
+            return
+        moment = local.replace(tzinfo=zone, fold=fold)
+        if datetime.fromtimestamp(moment.timestamp(), zone).replace(tzinfo=None) == local:
+            yield moment
