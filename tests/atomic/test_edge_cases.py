@@ -213,7 +213,7 @@ def test_an_asyncio_recipe_is_refused_within_a_function() -> None:
         refused = []
         options = {"AsyncSemaphore": {"permits": 1}, "AsyncBarrier": {"parties": 1}}
         options["AsyncSchedule"] = {"every_seconds": 1}
-        instances = [recipes.AsyncSession(store), recipes.AsyncConfiguration(store, "")]
+        instances = [recipes.AsyncSession(store), recipes.AsyncConfiguration(store, "", json=False)]
         names = {name for name in recipes.__all__ if name.startswith("Async")}
         names -= {type(recipe).__name__ for recipe in instances}
         instances += [

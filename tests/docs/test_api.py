@@ -42,6 +42,6 @@ def test_the_options_of_a_recipe_are_spelled_out(pages: dict[str, str]) -> None:
     page = "".join(pages.values())
     queue = page.partition("class Queue(")[2].partition("```")[0]
 
-    assert "session: Store | Session," in queue
+    assert "store: Store | Session," in queue
     assert "lease_seconds: float | None = ..." in queue
     assert "<class" not in page

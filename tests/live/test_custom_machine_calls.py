@@ -63,7 +63,7 @@ def test_key_methods_and_recipes_require_the_built_in_state_machine(store: Any) 
         ),
         *(lock_class(store, key="k").__enter__ for lock_class in lock_classes),
         recipes.Semaphore(store, key="k", permits=2).__enter__,
-        partial(recipes.Configuration, store, prefix="k"),
+        partial(recipes.Configuration, store, prefix="k", json=False),
         recipes.Barrier(store, key="k", parties=2).wait,
         recipes.Party(store, key="k").join,
         recipes.Counter(store, key="k").add,

@@ -140,7 +140,9 @@ def test_recipes_carry_on_after_a_restart(tmp_path: Path, monkeypatch: pytest.Mo
         raise StorageError("the disk is full")
 
     with make_server(tmp_path, "A", make_config("A"), restarts=True, on_halt=halts.put) as store:
-        view = Configuration(store, "settings/", on_change=lambda _, text: seen.put(text))
+        view = Configuration(
+            store, "settings/", json=False, on_change=lambda _, text: seen.put(text)
+        )
         lock, leader = (
             recipe_class(store, key=recipe_class.__name__, lease_seconds=600)
             for recipe_class in (Lock, Election)

@@ -42,7 +42,7 @@ from multipaxos import join
 from multipaxos.recipes import Configuration, Counter
 
 store = join(timeout_seconds=100)
-settings = Configuration(store, prefix="settings/")
+settings = Configuration(store, prefix="settings/", json=False)
 
 def application(request, respond):
     store.set("settings/colour", "red")
@@ -258,7 +258,7 @@ def test_an_import_does_not_wait_and_a_call_names_the_missing_replica(machine: H
     local_address, missing = (f"127.0.0.1:{machine.free_port()}" for _ in range(2))
     program = """
 store = join(timeout_seconds=1)
-settings = Configuration(store, prefix="settings/")
+settings = Configuration(store, prefix="settings/", json=False)
 print("imported")
 until_it_works(lambda: settings.get("colour"))
 """

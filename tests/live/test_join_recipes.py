@@ -52,7 +52,8 @@ def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine):
     """With ``multipaxos_isolate``, our pytest plugin redirects ``join`` to a temporary cluster."""
     peers = single_peer_list(machine)
     machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers).wait_for("count: 1")
-    app = f"store = join({peers!r}, timeout_seconds=100); flags = Configuration(store, 'flags/')"
+    app = f"store = join({peers!r}, timeout_seconds=100)\n"
+    app += "flags = Configuration(store, 'flags/', json=False)"
     files = {
         "app.py": PROGRAM_PREAMBLE + app,
         "conftest.py": "import app",
@@ -80,7 +81,8 @@ def test_a_first_configuration_read_during_an_outage_uses_preloaded_values(
     program = f"""
 store = join(timeout_seconds=100)
 modules = set(sys.modules)
-flags = Configuration(store, "flags/", on_change=lambda *change: print("changed:", *change))
+on_change = lambda *change: print("changed:", *change)
+flags = Configuration(store, "flags/", json=False, on_change=on_change)
 if child := os.fork():
     while not flags._preloader.loaded and not os.waitpid(child, os.WNOHANG)[0]:
         time.sleep(0.05)
@@ -112,7 +114,7 @@ def test_threads_from_before_a_patch_do_not_sleep_in_gevent(machine):
     """A real thread that wakes in a greenlet while Python exits can crash the worker."""
     program = """
 store = join(timeout_seconds=100)
-flags, sleep, sleepers = Configuration(store, "flags/"), time.sleep, set()
+flags, sleep, sleepers = Configuration(store, "flags/", json=False), time.sleep, set()
 time.sleep = lambda seconds: sleepers.add(sys._getframe(1).f_code.co_qualname) or sleep(seconds)
 for colour in "red", "blue":
     store.set("flags/colour", colour)
@@ -190,7 +192,7 @@ def test_a_garbage_collected_unread_configuration_leaves_no_thread(machine):
     program = """
 import _thread
 store = join(timeout_seconds=100)
-views = [Configuration(store, "flags/") for _ in range(5)]
+views = [Configuration(store, "flags/", json=False) for _ in range(5)]
 while not all(view._preloader.loaded for view in views):
     time.sleep(0.05)
 del views
@@ -230,7 +232,7 @@ from gevent import monkey
 from multipaxos.recipes.execution import prefix_loader
 store = join(timeout_seconds=100)
 store.set("flags/colour", "red")
-flags, started = Configuration(store, "flags/"), []
+flags, started = Configuration(store, "flags/", json=False), []
 prefix_loader.start_daemon = started.append
 if os.fork():
     os.wait()

@@ -77,7 +77,7 @@ for name in ("Event", "Thread"):
     setattr(threading, name, type(name, (original,), {"__init__": body["__init__"]}))
     original.__init__ = Patched.__init__
 store = connect(sys.argv[1], timeout_seconds=60)
-with Lock(store, key="patched", lease_seconds=3600), Configuration(store, prefix="c/"):
+with Lock(store, key="patched", lease_seconds=3600), Configuration(store, prefix="c/", json=False):
     pass
 """
 
@@ -270,7 +270,7 @@ def test_a_configuration_keeps_updating_in_a_forked_process(store: Value) -> Non
         assert settings["mode"] == "on"
 
     with Configuration(
-        store, prefix="forked/", on_change=lambda *change: changes.put(change)
+        store, prefix="forked/", json=False, on_change=lambda *change: changes.put(change)
     ) as settings:
         run_in_child(check)
 
@@ -285,7 +285,7 @@ def test_an_async_configuration_raises_in_a_forked_process(cluster: LiveCluster)
     async def main() -> None:
         async with (
             connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store,
-            AsyncConfiguration(store, prefix="forked/") as settings,
+            AsyncConfiguration(store, prefix="forked/", json=False) as settings,
         ):
             run_in_child(lambda: check(settings))
 

@@ -217,7 +217,7 @@ def test_removing_a_user_ends_their_watches(
     with (
         log_in(cluster, "bob") as store,
         store.watch("bob/1") as changes,
-        Configuration(store, prefix="bob/"),
+        Configuration(store, prefix="bob/", json=False),
         Popen([sys.executable, "-m", "multipaxos", *arguments], stdout=PIPE, stderr=PIPE) as locks,
         ExitStack() as cleanup,
     ):

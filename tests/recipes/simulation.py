@@ -2,7 +2,7 @@
 A simulated cluster for testing recipes.
 
 A *program* is a simulated client process, which a recipe accepts in place of a connected client.
-The attribute ``value`` of a recipe is the program that it belongs to.
+The attribute ``store`` of a recipe is the program that it belongs to.
 """
 
 from collections.abc import Awaitable, Callable, Iterator

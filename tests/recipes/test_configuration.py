@@ -31,16 +31,30 @@ def test_json_mode_reads_what_a_replicated_dict_has_stored(store: Value) -> None
             config["raw"]
 
 
-@pytest.mark.parametrize("json, warnings", [(None, 1), (False, 0)])
-def test_string_mode_warns_once_about_the_string_false(
-    store: Value, caplog: pytest.LogCaptureFixture, json: bool | None, warnings: int
-) -> None:
+def test_a_configuration_must_be_told_how_its_settings_are_stored(store: Value) -> None:
     ReplicatedDict(store, "flags/")["dark"] = False
 
-    with Configuration(store, prefix="flags/", json=json) as config:
-        assert config["dark"] == config.get("dark") == "false"
+    with pytest.raises(TypeError, match=r"type=bool.* json=False for plain text"):
+        Configuration(store, "flags/")
 
-    assert caplog.text.count("json=True") == warnings
+    with Configuration(store, "flags/", type=bool) as flags:
+        assert flags["dark"] is False
+    with Configuration(store, "flags/", json=False) as texts:
+        assert texts["dark"] == "false"
+
+
+def test_on_a_joined_store_async_with_waits_for_the_cluster(simulation, caplog):
+    simulation.call("SET", "flags/dark", "true")
+    program = simulation.program()
+    program._make_pool = object  # noqa: SLF001 - it marks a store from join_async
+    flags = AsyncConfiguration(program, "flags/", type=bool)
+
+    with simulation.outage():
+        entering = simulation.start(program, flags.__aenter__)
+        simulation.wait(20)
+
+    assert simulation.wait_for_result(entering).copy() == {"dark": True}
+    assert caplog.text.count("waits for the cluster") == 1
 
 
 @dataclass
@@ -91,7 +105,9 @@ def test_refresh_shows_all_acknowledged_writes(simulation):
     program = simulation.program()
     changes = []
     is_delayed = [True]
-    config = AsyncConfiguration(program, "flags/", on_change=lambda *change: changes.append(change))
+    config = AsyncConfiguration(
+        program, "flags/", json=False, on_change=lambda *change: changes.append(change)
+    )
     next_change = program.next_change
 
     async def late_change(*arguments):
@@ -119,7 +135,9 @@ def test_a_change_neither_copies_the_cache_nor_breaks_iteration(store):
     store.set_many({"c/a": "1", "c/b": "2"})
     changes = SimpleQueue()
 
-    with Configuration(store, "c/", on_change=lambda *change: changes.put(change)) as config:
+    with Configuration(
+        store, "c/", json=False, on_change=lambda *change: changes.put(change)
+    ) as config:
         raw_values = config._raw_values  # noqa: SLF001
         names = iter(config)
         store.set("c/c", "3")

@@ -166,7 +166,8 @@ SHORT_LEASE_SECONDS = 0.2
 
 
 async def acquire_with_lock(program, key):
-    return await AsyncLock(program, key=key, lease_seconds=SHORT_LEASE_SECONDS).acquire()
+    lock = AsyncLock(program, key=key, lease_seconds=SHORT_LEASE_SECONDS)
+    return await lock.acquire(auto_renew=False)
 
 
 async def acquire_with_session(program, key):
@@ -257,7 +258,7 @@ def test_an_empty_queue_has_no_keys_and_its_numbers_still_grow(
 
 def test_an_open_barrier_expires(simulation: RecipeSimulation) -> None:
     barrier = AsyncBarrier(simulation.program(), key="b", parties=1, open_seconds=2)
-    assert simulation.run(barrier.value, barrier.wait)
+    assert simulation.run(barrier.store, barrier.wait)
     assert simulation.call("KEYS", "*") == ("b",)
 
     simulation.wait(2.5)
@@ -273,7 +274,7 @@ def test_a_queue_is_drained_in_a_store_that_is_beyond_its_quota(
 ) -> None:
     queues = [AsyncQueue(simulation.program(), key="q") for _ in range(3)]
     for text in "abcdef":
-        simulation.run(queues[0].value, partial(queues[0].put, text))
+        simulation.run(queues[0].store, partial(queues[0].put, text))
     fill_store(simulation, extra_bytes=10_000)
     finished = []
 
@@ -281,7 +282,7 @@ def test_a_queue_is_drained_in_a_store_that_is_beyond_its_quota(
         while item := await queue.take(timeout_seconds=1):
             finished.append((item.text, await queue.done(item)))
 
-    for call in [simulation.start(queue.value, partial(work, queue)) for queue in queues]:
+    for call in [simulation.start(queue.store, partial(work, queue)) for queue in queues]:
         simulation.wait_for_result(call)
 
     assert sorted(finished) == [(text, True) for text in "abcdef"]
@@ -315,7 +316,7 @@ def test_at_the_quota_queue_items_are_refused_but_locks_are_granted(
 
     assert simulation.wait_for_result(start_holder(simulation, AsyncLock, 0))
     with pytest.raises(CommandError, match="exceed its quota"):
-        simulation.run(queue.value, partial(queue.put, "a"))
+        simulation.run(queue.store, partial(queue.put, "a"))
 
 
 def test_a_waiter_acquires_even_if_the_store_has_no_space_for_its_queue_entry(

@@ -42,12 +42,16 @@ def start_holder(
 def try_acquire(
     simulation: RecipeSimulation, timeout_seconds: float | None, **options: Any
 ) -> int | None:
-    """Let a new program try to acquire the lock; return its token."""
+    """Let a new program try to acquire the lock for one lease; return its token."""
     program = simulation.program()
 
     async def work() -> int | None:
         lock = AsyncLock(program, key="job", **options)
-        return lock.token if await lock.acquire(timeout_seconds=timeout_seconds) else None
+        return (
+            lock.token
+            if await lock.acquire(timeout_seconds=timeout_seconds, auto_renew=False)
+            else None
+        )
 
     token: int | None = simulation.run(program, work)
     return token
@@ -81,7 +85,7 @@ def test_polling_keeps_the_lock_and_its_token(simulation: RecipeSimulation) -> N
     async def poll() -> set[int]:
         tokens = set()
         for _ in range(4):
-            assert await lock.acquire(timeout_seconds=1)
+            assert await lock.acquire(timeout_seconds=1, auto_renew=False)
             assert lock.seconds_left > 1.9
             tokens.add(lock.token)
             await program.sleep(1.8)
@@ -100,7 +104,7 @@ def test_a_lock_that_is_not_renewed_is_lost(simulation: RecipeSimulation) -> Non
     lock = AsyncLock(program, key="job", lease_seconds=2, on_lost=lost.append)
 
     async def outlive_lease() -> None:
-        await lock.acquire()
+        await lock.acquire(auto_renew=False)
         await program.sleep(2)
         assert (lost, lock.seconds_left) == (["job"], 0)
         with pytest.raises(LockLostError, match="was lost"):
@@ -188,7 +192,8 @@ def test_a_holder_that_flushes_frees_the_lock_with_its_release(
     simulation.call("FLUSHDB")
     assert try_acquire(simulation, 0) is None
 
-    assert not simulation.run(program, lock.release)
+    with pytest.raises(LockLostError, match="flushed"):
+        simulation.run(program, lock.release)
 
     assert simulation.call("DBSIZE") == 0
 
@@ -229,7 +234,7 @@ def test_a_task_that_lost_the_lock_does_not_release_that_of_the_next(
     lock = AsyncLock(program, key="job", lease_seconds=2)
 
     async def outlive_lease() -> bool:
-        await lock.acquire()
+        await lock.acquire(auto_renew=False)
         await program.sleep(3)
         return await lock.release()
 
@@ -372,7 +377,7 @@ def test_acquiring_and_releasing_a_contended_lock_takes_two_writes(
                 acquisitions.append((lock.name, token))
 
     locks = [AsyncLock(simulation.program(), key="job", name=f"é: {n}") for n in range(8)]
-    calls = [simulation.start(lock.value, partial(contend, lock)) for lock in locks]
+    calls = [simulation.start(lock.store, partial(contend, lock)) for lock in locks]
     assert simulation.cluster.run_until(lambda: len(acquisitions) == 32, limit_seconds=60)
 
     with simulation.record_commands() as requests:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Any
 
 import pytest
@@ -21,6 +22,7 @@ from multipaxos.recipes import (
     AsyncReadLock,
     AsyncSemaphore,
     AsyncSession,
+    LockLostError,
 )
 from multipaxos.recipes.leasing.session_leases import UNATTACHED_MAX
 
@@ -35,7 +37,7 @@ def session_holding_keys(
     session.start()
     holds = [partial(session.hold, f"key/{number}") for number in range(count)]
     assert all(
-        map(simulation.wait_for_result, [simulation.start(session.value, hold) for hold in holds])
+        map(simulation.wait_for_result, [simulation.start(session.store, hold) for hold in holds])
     )
     simulation.wait(0.375 * lease_seconds)
     return session
@@ -50,14 +52,14 @@ def test_a_renewal_is_one_small_request_however_much_is_held(
     before = len(simulation.cluster.calls)
 
     simulation.wait(5)
-    simulation.run(session.value, session.renew)
+    simulation.run(session.store, session.renew)
 
     requests = [call.command for call in simulation.cluster.calls.values()][before:]
     assert len(requests) in {6, 7}
     assert max(request.count("PEXPIRE") for request in requests) <= UNATTACHED_MAX + 1
     simulation.cluster.crash("A")
     simulation.cluster.restart("A")
-    session.value.die()
+    session.store.die()
     simulation.wait(3.8)
     assert len(simulation.call("KEYS", "key/*")) == count
     simulation.wait(2)
@@ -74,9 +76,9 @@ def test_a_large_session_detects_a_deleted_key_and_releases_the_rest_on_close(
     simulation.wait(3.2)
 
     assert lost == ["key/17"]
-    assert simulation.run(session.value, partial(session.release, "key/3"))
+    assert simulation.run(session.store, partial(session.release, "key/3"))
     assert len(simulation.call("KEYS", "key/*")) == 28
-    simulation.run(session.value, session.close)
+    simulation.run(session.store, session.close)
     assert simulation.call("DBSIZE") == 0
 
 
@@ -90,13 +92,13 @@ def test_a_large_session_reports_all_losses_before_its_keys_expire(
     if fault == "flush":
         simulation.call("FLUSHDB")
     else:
-        session.value.cut_off_until = simulation.now + 4
+        session.store.cut_off_until = simulation.now + 4
     assert simulation.cluster.run_until(lambda: bool(lost), limit_seconds=3)
 
     assert len(set(lost)) == len(lost) == len(simulation.call("KEYS", "key/*")) == 30
     simulation.wait(4.2)
     assert simulation.call("DBSIZE") == 0
-    assert simulation.run(session.value, partial(session.hold, "key/0"))
+    assert simulation.run(session.store, partial(session.hold, "key/0"))
 
 
 def test_a_large_session_loses_its_keys_in_a_restore(simulation: RecipeSimulation) -> None:
@@ -105,7 +107,7 @@ def test_a_large_session_loses_its_keys_in_a_restore(simulation: RecipeSimulatio
     session = session_holding_keys(simulation, 30, on_lost=lost.append, lease_seconds=12)
     backup = simulation.cluster.servers["A"].disk.state
     assert backup is not None
-    simulation.run(session.value, partial(session.release, "key/3"))
+    simulation.run(session.store, partial(session.release, "key/3"))
 
     for uid in "ABC":
         simulation.cluster.servers[uid].is_enabled = uid == "A"
@@ -123,12 +125,12 @@ def test_a_large_session_loses_its_keys_in_a_restore(simulation: RecipeSimulatio
 def test_a_member_can_rejoin_as_soon_as_it_detects_flushdb(simulation: RecipeSimulation) -> None:
     lost: list[str] = []
     party = AsyncParty(simulation.program(), key="p", name="ann", on_lost=lost.append)
-    simulation.run(party.value, party.join)
+    simulation.run(party.store, party.join)
 
     simulation.call("FLUSHDB")
 
     assert simulation.cluster.run_until(lambda: bool(lost), limit_seconds=3)
-    assert simulation.run(party.value, party.join)
+    assert simulation.run(party.store, party.join)
 
 
 def test_a_worker_from_before_flushdb_does_not_finish_a_new_item(
@@ -136,14 +138,14 @@ def test_a_worker_from_before_flushdb_does_not_finish_a_new_item(
 ) -> None:
     """The new item has the same number."""
     queue = AsyncQueue(simulation.program(), key="q")
-    simulation.run(queue.value, partial(queue.put, "old"))
-    item = simulation.run(queue.value, queue.take)
+    simulation.run(queue.store, partial(queue.put, "old"))
+    item = simulation.run(queue.store, queue.take)
     simulation.call("FLUSHDB")
-    simulation.run(queue.value, partial(queue.put, "new"))
+    simulation.run(queue.store, partial(queue.put, "new"))
 
-    assert not simulation.run(queue.value, partial(queue.done, item))
+    assert not simulation.run(queue.store, partial(queue.done, item))
 
-    assert simulation.run(queue.value, partial(queue.take, timeout_seconds=0)).text == "new"
+    assert simulation.run(queue.store, partial(queue.take, timeout_seconds=0)).text == "new"
 
 
 def test_a_session_reports_only_the_key_that_it_lost(simulation: RecipeSimulation) -> None:
@@ -199,20 +201,20 @@ def test_campaigning_again_renews_the_leaders_full_lease(
     bob = candidate("bob")
 
     async def poll_twice() -> int | None:
-        term = await ann.campaign(timeout_seconds=1)
-        await ann.value.sleep(3)
-        assert await ann.campaign(timeout_seconds=1) == term == ann.term
+        term = await ann.campaign(timeout_seconds=1, auto_renew=False)
+        await ann.store.sleep(3)
+        assert await ann.campaign(timeout_seconds=1, auto_renew=False) == term == ann.term
         return term
 
-    leader = simulation.start(ann.value, poll_twice)
+    leader = simulation.start(ann.store, poll_twice)
     simulation.wait(0.5)
-    successor = simulation.start(bob.value, bob.campaign)
+    successor = simulation.start(bob.store, bob.campaign)
     simulation.wait(6)
 
-    assert simulation.run(ann.value, ann.leader) == "ann"
-    assert simulation.run(ann.value, ann.candidates) == ["ann", "bob"]
+    assert simulation.run(ann.store, ann.leader) == "ann"
+    assert simulation.run(ann.store, ann.candidates) == ["ann", "bob"]
     assert simulation.wait_for_result(successor) > leader.result
-    assert simulation.run(ann.value, ann.candidates) == ["bob"]
+    assert simulation.run(ann.store, ann.candidates) == ["bob"]
 
 
 def test_terms_continue_above_stored_ones_and_resigning_leaves_only_the_term(
@@ -260,29 +262,31 @@ def test_a_caller_takes_several_permits_and_gives_back_the_newest(
     simulation: RecipeSimulation,
 ) -> None:
     semaphore = AsyncSemaphore(simulation.program(), key="room", permits=2)
-    run = partial(simulation.run, semaphore.value)
+    run = partial(simulation.run, semaphore.store)
     acquired = [run(partial(semaphore.acquire, timeout_seconds=0)) for _ in "abc"]
     assert acquired == [True, True, False]
 
     simulation.call("DEL", "room/1")
 
-    assert [run(semaphore.release) for _ in "ab"] == [False, True]
+    with pytest.raises(LockLostError, match="the permit was lost"):
+        run(semaphore.release)
+    assert [run(semaphore.release) for _ in "ab"] == [True, False]
 
 
 def test_a_party_lists_its_members_until_they_leave_or_die(simulation: RecipeSimulation) -> None:
     names = ("ann", "ann", "", "")
     parties = [AsyncParty(simulation.program(), key="p", name=n, lease_seconds=2) for n in names]
-    assert [simulation.run(party.value, party.join) for party in parties] == [
+    assert [simulation.run(party.store, party.join) for party in parties] == [
         True,
         False,
         True,
         True,
     ]
-    members = partial(simulation.run, parties[0].value, parties[0].members)
+    members = partial(simulation.run, parties[0].store, parties[0].members)
     assert len(members()) == 3
 
-    parties[2].value.die()
-    assert simulation.run(parties[3].value, parties[3].leave)
+    parties[2].store.die()
+    assert simulation.run(parties[3].store, parties[3].leave)
     simulation.wait(5)
 
     assert members() == ["ann"]
@@ -291,7 +295,7 @@ def test_a_party_lists_its_members_until_they_leave_or_die(simulation: RecipeSim
 def test_a_barrier_opens_for_three_that_wait_at_once(simulation: RecipeSimulation) -> None:
     """A caller that has given up does not count, but tasks that share the barrier object do."""
     program = simulation.program()
-    barrier = AsyncBarrier(program, key="start", parties=3, lease_seconds=2)
+    barrier = AsyncBarrier(program, key="start", parties=3, open_seconds=inf, lease_seconds=2)
     assert not simulation.run(program, partial(barrier.wait, timeout_seconds=1))
     early = [simulation.start(program, barrier.wait) for _ in range(2)]
     simulation.wait(4.5)
@@ -308,6 +312,36 @@ def test_a_barrier_opens_for_three_that_wait_at_once(simulation: RecipeSimulatio
     assert simulation.run(program, partial(barrier.wait, timeout_seconds=0)) is False
 
 
+def test_a_barrier_that_is_already_open_raises(simulation: RecipeSimulation) -> None:
+    program = simulation.program()
+    barrier = AsyncBarrier(program, key="step", parties=2)
+
+    async def meet_twice() -> None:
+        assert await barrier.wait()
+        with pytest.raises(RuntimeError, match=r"already open.* open_seconds=inf"):
+            await barrier.wait()
+
+    for call in [simulation.start(program, meet_twice) for _ in range(2)]:
+        simulation.wait_for_result(call)
+
+    with pytest.raises(RuntimeError, match="already open"):
+        simulation.run(program, AsyncBarrier(program, key="step", parties=2).wait)
+
+
+def test_a_caller_passes_a_barrier_that_opened_between_its_polls(
+    simulation: RecipeSimulation,
+) -> None:
+    program = simulation.program()
+    barrier = AsyncBarrier(program, key="step", parties=2)
+
+    async def poll() -> list[bool | None]:
+        first = await barrier.wait(timeout_seconds=0.5)
+        await program.execute("SET", "step", "open")
+        return [first, await barrier.wait(timeout_seconds=0.5)]
+
+    assert simulation.run(program, poll) == [False, True]
+
+
 # -- queues ----------------------------------------------------------------------------------------
 
 
@@ -315,11 +349,11 @@ def test_waiting_workers_get_new_items_promptly_and_in_order(simulation: RecipeS
     producer, *workers = [AsyncQueue(simulation.program(), key="q") for _ in range(4)]
     calls = []
     for worker in workers:
-        calls.append(simulation.start(worker.value, worker.take))
+        calls.append(simulation.start(worker.store, worker.take))
         simulation.wait(0.2)
 
     for text in "abc":
-        simulation.run(producer.value, partial(producer.put, text))
+        simulation.run(producer.store, partial(producer.put, text))
     simulation.wait(0.3)
 
     assert [call.result.text for call in calls] == ["a", "b", "c"]
@@ -342,7 +376,7 @@ def test_busy_workers_take_items_concurrently(simulation: RecipeSimulation) -> N
                 assert await queue.done(item)
 
         queues = [AsyncQueue(simulation.program(), key=key) for _ in range(workers)]
-        for call in [simulation.start(queue.value, partial(work, queue)) for queue in queues]:
+        for call in [simulation.start(queue.store, partial(work, queue)) for queue in queues]:
             simulation.wait_for_result(call)
         assert sorted(numbers) == list(range(1, 61))
         return simulation.now - started_at
@@ -354,15 +388,15 @@ def test_a_dead_waiter_delays_only_the_item_that_was_due_to_it(
     simulation: RecipeSimulation,
 ) -> None:
     dead, queue = [AsyncQueue(simulation.program(), key="q", lease_seconds=3) for _ in range(2)]
-    simulation.start(dead.value, dead.take)
+    simulation.start(dead.store, dead.take)
     simulation.wait(0.2)
-    dead.value.die()
+    dead.store.die()
     for text in "ab":
-        simulation.run(queue.value, partial(queue.put, text))
+        simulation.run(queue.store, partial(queue.put, text))
 
-    assert simulation.run(queue.value, partial(queue.take, timeout_seconds=0)).text == "b"
-    assert simulation.run(queue.value, partial(queue.take, timeout_seconds=0)) is None
-    assert simulation.run(queue.value, partial(queue.take, timeout_seconds=4)).text == "a"
+    assert simulation.run(queue.store, partial(queue.take, timeout_seconds=0)).text == "b"
+    assert simulation.run(queue.store, partial(queue.take, timeout_seconds=0)) is None
+    assert simulation.run(queue.store, partial(queue.take, timeout_seconds=4)).text == "a"
 
 
 def test_an_item_whose_text_was_lost_in_a_retry_is_taken_again(
@@ -388,18 +422,18 @@ def test_an_item_whose_text_was_lost_in_a_retry_is_taken_again(
 
 def test_the_item_of_a_dead_worker_goes_to_another(simulation: RecipeSimulation) -> None:
     first, second = [AsyncQueue(simulation.program(), key="q", lease_seconds=n) for n in (2, 60)]
-    simulation.run(first.value, partial(first.put, "work"))
-    taken = simulation.run(first.value, first.take)
-    assert simulation.run(second.value, partial(second.take, timeout_seconds=5)) is None
-    first.value.die()
+    simulation.run(first.store, partial(first.put, "work"))
+    taken = simulation.run(first.store, first.take)
+    assert simulation.run(second.store, partial(second.take, timeout_seconds=5)) is None
+    first.store.die()
 
-    item = simulation.run(second.value, partial(second.take, timeout_seconds=2.5))
+    item = simulation.run(second.store, partial(second.take, timeout_seconds=2.5))
 
     assert (item.number, item.text) == (taken.number, "work")
     assert item.token > taken.token  # The fencing token.
-    assert simulation.run(second.value, second.length) == 1
-    assert simulation.run(second.value, partial(second.done, item))
-    assert simulation.run(second.value, second.length) == 0
+    assert simulation.run(second.store, second.length) == 1
+    assert simulation.run(second.store, partial(second.done, item))
+    assert simulation.run(second.store, second.length) == 0
 
 
 def test_a_long_run_of_finished_items_is_skipped_in_few_requests(
@@ -442,7 +476,7 @@ def test_a_configuration_reports_each_change_once(simulation: RecipeSimulation) 
     changes = list[object]()
     simulation.call("MSET", "c/a", "1", "c/b", "1")
     config = AsyncConfiguration(
-        program, prefix="c/", on_change=lambda *change: changes.append(change)
+        program, prefix="c/", json=False, on_change=lambda *change: changes.append(change)
     )
     simulation.run(program, config.__aenter__)
 
@@ -467,7 +501,7 @@ def test_a_configuration_reports_each_change_once(simulation: RecipeSimulation) 
         lambda session: partial(AsyncQueue(session, key="q").put, "work"),
         lambda session: AsyncLock(session, key="k").holder,
         lambda session: partial(session.hold, "k"),
-        lambda session: AsyncConfiguration(session, prefix="c/").__aenter__,
+        lambda session: AsyncConfiguration(session, prefix="c/", json=False).__aenter__,
     ],
 )
 def test_without_a_majority_calls_raise(

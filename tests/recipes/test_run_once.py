@@ -80,7 +80,7 @@ def test_racing_non_blocking_acquires_all_succeed_if_there_is_capacity(
     recipes = [recipe_type(simulation.program(), key="k") for _ in range(5)]
 
     calls = [
-        simulation.start(recipe.value, partial(recipe.acquire, timeout_seconds=0))
+        simulation.start(recipe.store, partial(recipe.acquire, timeout_seconds=0))
         for recipe in recipes
     ]
 
@@ -313,6 +313,7 @@ def test_an_expired_lease_is_logged(
     program = simulation.program()
     simulation.run(program, get_wait_method(AsyncSession(program, lease_seconds=1)))
 
+    program.cut_off_until = simulation.now + 2
     simulation.wait(1.1)
 
     (record,) = caplog.records

@@ -385,12 +385,31 @@ def test_start_checks_only_the_job_s_own_signature(simulation):
             new_schedule().start(job)
 
 
-def test_a_blocking_job_and_a_lost_lock_both_suggest_to_thread(simulation, caplog):
-    """With ``async def`` alone, the job would block the renewals."""
-    AsyncSchedule(simulation.program(), key="plain", every_seconds=8).start(lambda *_: None)
+def test_a_process_does_not_repeat_a_run_that_it_is_still_running(simulation):
+    """Two event loops of one process have the schedule, and the job blocks one of them."""
+    blocked, other = simulation.program(), simulation.program()
+    other.time_of_day = lambda: simulation.now - 1  # So it does not win the first attempt.
+    events = []
+
+    async def job(_due, _token):
+        events.append("begin")
+        blocked.paused_until = simulation.now + 6
+        await blocked.sleep(6)
+        events.append("end")
+
+    for program in (blocked, other):
+        program.name = "one process"
+        AsyncSchedule(program, key="job", every_seconds=100, lease_seconds=2).start(job)
+    wait_until(simulation, 130)
+
+    assert events == ["begin", "end"]
+    assert stored_record(simulation)["outcome"] == "done"
+
+
+def test_a_lock_that_is_lost_during_a_job_suggests_to_thread(simulation, caplog):
+    """The job may have blocked the renewals."""
     process = SchedulerProcess(simulation, [], seconds=5)
     wait_until(simulation, 10.5)
-    assert "asyncio.to_thread" in caplog.text
 
     process.program.paused_until = 14
     wait_until(simulation, 15)

@@ -87,13 +87,13 @@ def test_docstring_examples_pass(module: ModuleType, store: Value) -> None:
         (lambda _: Lock("localhost:7001"), "needs a connected store"),  # type: ignore[arg-type]
         (lambda store: Barrier(store, key="k", parties=1, open_seconds=0), "open_seconds must be"),
         (lambda store: Lock(store).run_once(int, period_seconds=0), "period_seconds must be above"),
-        (lambda store: Lock(store).run_once(asyncio.sleep), "Lock cannot run <function sleep"),
+        (lambda store: Lock(store).run_once(asyncio.sleep), "the job cannot be <function sleep"),
         (
             lambda store: Lock(store).acquire(5),
-            r"^Lock.acquire\(\) .*\(\*, timeout_seconds=None\)$",
+            r"^Lock.acquire\(\) .*\(\*, timeout_seconds=None, auto_renew=True\)$",
         ),
-        (lambda store: store.increment(), r"^Value.increment\(\) missing"),
-        (lambda store: store.status(1), r"^Value.status\(\) .* Call Value.status\("),
+        (lambda store: store.increment(), r"^Store.increment\(\) missing"),
+        (lambda store: store.status(1), r"^Store.status\(\) .* Call Store.status\("),
         (AsyncLock, "this store blocks: use Lock instead of AsyncLock"),
     ],
 )
@@ -220,10 +220,10 @@ def test_a_forked_process_does_not_hold_what_its_parent_holds(store: Value) -> N
 
 def test_a_configuration_raises_once_its_store_is_closed(store: Value) -> None:
     store.set("c/a", "1")
-    with Configuration(store, prefix="c/") as closed:
+    with Configuration(store, prefix="c/", json=False) as closed:
         pass
     before = set(threading.enumerate())
-    config = Configuration(store, prefix="c/")
+    config = Configuration(store, prefix="c/", json=False)
 
     store.close()
     join_recipe_threads(before)
@@ -234,13 +234,13 @@ def test_a_configuration_raises_once_its_store_is_closed(store: Value) -> None:
     config.close()
 
 
-def test_acquire_with_a_timeout_takes_over_the_lock_of_an_exited_thread(store: Value) -> None:
+def test_a_poll_with_a_timeout_takes_over_the_lock_of_an_exited_thread(store: Value) -> None:
     """A program that polls with threading.Timer uses a new thread each time."""
     lock = Lock(store, key="polled", lease_seconds=600)
     tokens = list[int]()
 
     def poll() -> None:
-        if lock.acquire(timeout_seconds=0):
+        if lock.acquire(timeout_seconds=0, auto_renew=False):
             tokens.append(lock.token)
 
     for timer in (threading.Timer(0, poll), threading.Timer(0, poll)):

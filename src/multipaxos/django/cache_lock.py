@@ -78,7 +78,7 @@ class CacheLock:
         seconds = self._blocking_timeout if blocking_timeout is None else blocking_timeout
         deadline = inf if seconds is None else boot_seconds() + seconds
         lock = self._new_lock()
-        while not lock.acquire(timeout_seconds=0):
+        while not lock.acquire(timeout_seconds=0, auto_renew=False):
             if not blocking or boot_seconds() + sleep > deadline:
                 return False
             time.sleep(sleep)

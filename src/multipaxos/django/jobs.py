@@ -23,7 +23,7 @@ from multipaxos.django.job_modules import (
 )
 from multipaxos.django.stores import store
 from multipaxos.joining.settings import is_isolated
-from multipaxos.recipes.schedule import Schedule, check_signature
+from multipaxos.recipes.schedule import Schedule, check_job
 from multipaxos.system.fork_safe_log import ForkSafeLogger, log
 
 Job = TypeVar("Job", bound=Callable[[datetime, int], object])
@@ -58,10 +58,10 @@ class _Declaration:
             self.recipe.start(self._run)
             atexit.register(self.recipe.stop)
 
-    def _run(self, due: datetime, token: int) -> None:
+    def _run(self, due: datetime, token: int) -> object:
         self.running_in_pid = os.getpid()
         try:
-            self.job(due, token)
+            return self.job(due, token)
         finally:
             self.running_in_pid = None
             connections.close_all()  # Django does this only at the end of a request.
@@ -96,7 +96,7 @@ def schedule(*, key: str, **options: Any) -> Callable[[Job], Job]:
                 f"the job {key!r} must not be async: use async_to_sync in it"
             )
         try:
-            check_signature(job)
+            check_job(job, may_be_async=False)
             recipe = _ReportingSchedule(store, key=key, **options)
         except (TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"the schedule {key!r} is invalid: {error}") from None

@@ -93,7 +93,7 @@ class IsolatedTestCluster:
         for key in store.keys("*"):  # FLUSHALL revokes held locks, but leaves their keys.
             store.call("DEL", key)
         for view in live_views():
-            view_store = view.value
+            view_store = view.store
             if supervisor.owns_store(view_store) and isinstance(view, Configuration):
                 with suppress(ClosedError):
                     view.refresh()

@@ -20,6 +20,7 @@ As in the client, a recipe's asyncio class defines the methods, and the blocking
 These methods therefore never call a public method, which would not be a coroutine in both classes.
 """
 
+from multipaxos.recipes.base.ownership import LockLostError
 from multipaxos.recipes.configuration import AsyncConfiguration, Configuration
 from multipaxos.recipes.counter import AsyncCounter, Counter
 from multipaxos.recipes.election import AsyncElection, Election
@@ -36,7 +37,6 @@ from multipaxos.recipes.lock import (
     AsyncReadLock,
     AsyncWriteLock,
     Lock,
-    LockLostError,
     ReadLock,
     WriteLock,
 )

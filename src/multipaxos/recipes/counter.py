@@ -20,10 +20,10 @@ class BaseCounter(KeyedRecipe):
     is_paced = False  # No concurrency limit: concurrent additions are batched into one request.
 
     def __init__(
-        self, value: StoreOrSession, *, key: str, window_seconds: float | None = None
+        self, store: StoreOrSession, *, key: str, window_seconds: float | None = None
     ) -> None:
-        """*value* is a client of the cluster, or its session. Nothing is written yet."""
-        super().__init__(value, key=key)
+        """Build on a *store* or a session. Nothing is written yet."""
+        super().__init__(store, key=key)
         if window_seconds is not None and not 0 < window_seconds < inf:
             raise ValueError(f"window_seconds must be above 0, not {window_seconds!r}")
         self.window_seconds = window_seconds

@@ -34,7 +34,7 @@ WRONG_SETTINGS = [
 def test_build_steps_need_no_variables_and_add_no_migration(project):
     project.configure("STATIC_ROOT = 'static'")
     project.append("hall/shared.py", "from multipaxos.recipes import *")
-    project.append("hall/shared.py", "flags = Configuration(store, prefix='flags/')")
+    project.append("hall/shared.py", "flags = Configuration(store, prefix='flags/', json=False)")
 
     for step in (
         "check --fail-level WARNING",

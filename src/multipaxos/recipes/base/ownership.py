@@ -2,20 +2,25 @@
 The base classes of the lock, election and semaphore recipes. They track who owns each held lease.
 
 A lease belongs to the caller (thread or task) that acquired it. Callers that share a recipe object
-wait in the same queue as other programs. But a loop that polls with a timeout may make each call in
-a new thread or task, so such a call takes over the lease of the previous call if its caller exited.
+wait in the same queue as other programs. But a loop that renews its lease by polling with a timeout
+may make each call in a new thread or task, so such a call takes over the lease of the previous call
+if its caller exited.
 """
 
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any, TypeVar, Unpack, cast
 from weakref import ref
 
+from typing_extensions import override
+
 from multipaxos.client.atomic.attempt import NonAtomicMethod
 from multipaxos.client.errors import ClosedError
+from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.base.recipe import KeyedRecipe, RecipeOptions, StoreOrSession
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.leasing.leases import HeldLease
@@ -25,26 +30,46 @@ from multipaxos.system.forking import check_for_fork, reset_after_fork
 M = TypeVar("M")
 
 
-class AcquirableRecipe(KeyedRecipe, ABC):
-    """
-    A recipe that callers acquire and release.
+class LockLostError(MultipaxosError):
+    """A lock, a permit or a leadership is not held, or was lost; the message says why."""
 
-    A lease with ``auto_renews`` belongs to a ``with`` block, and keeps its owner until that ends.
-    """
+
+def lost_error(hold: str) -> LockLostError:
+    """Return the error for the release of a *hold*, such as "lock", that had been lost."""
+    return LockLostError(
+        f"the {hold} was lost before the work was done: it could not be renewed in time, or its "
+        "key was deleted or flushed"
+    )
+
+
+@dataclass(slots=True)
+class Ownership:
+    """Who owns a lease."""
+
+    owner: ref[object]
+    """The thread or task."""
+    is_in_block: bool
+    """Whether the lease belongs to a ``with`` block or a job, and keeps its owner to the end."""
+    has_seen_end: bool = False
+    """Whether the program knows that the lease has ended. Only elections record this."""
+
+
+class AcquirableRecipe(KeyedRecipe, ABC):
+    """A recipe that callers acquire and release."""
 
     shares_leases = True
     """Recipes with equal options keep their leases in one set, and renew them together."""
 
     def __init__(
-        self, session: StoreOrSession, *, key: str, **options: Unpack[RecipeOptions]
+        self, store: StoreOrSession, *, key: str, **options: Unpack[RecipeOptions]
     ) -> None:
-        super().__init__(session, key=key, **options)
+        super().__init__(store, key=key, **options)
         self.after_fork()
         reset_after_fork(self)
 
     def after_fork(self) -> None:
         """Forget all leases: they belong to the parent process."""
-        self._owners: dict[HeldLease, ref[object]] = {}
+        self._owners: dict[HeldLease, Ownership] = {}
         """The owner of each lease, oldest first."""
         self._lock = threading.Lock()
 
@@ -57,29 +82,45 @@ class AcquirableRecipe(KeyedRecipe, ABC):
     def _wait_in_queue(self, call: RecipeCall) -> Awaitable[HeldLease | None]:
         return QueuedWaiter(self.leases, self.key, self._attempt, call).wait()
 
-    def _assign_to_caller(self, lease: HeldLease | None, *, auto_renews: bool) -> HeldLease | None:
-        """Make the caller the owner of *lease*, if there is one, and return it."""
+    def _assign_to_caller(
+        self,
+        lease: HeldLease | None,
+        *,
+        auto_renews: bool,
+        is_in_block: bool,
+        caller: object = None,
+    ) -> HeldLease | None:
+        """Make *caller*, by default the running one, the owner of any *lease*, and return it."""
         if lease is not None:
-            # Drop the lost leases whose owners no longer exist.
-            for other, owner in self._owners.copy().items():
-                if owner() is None and not (other.auto_renews or self.leases.is_held(other)):
-                    self._owners.pop(other, None)
+            self._forget_abandoned_leases()
             # The runner hides whether callers are threads or asyncio tasks.
-            self._owners[lease] = ref(self.runner.current_caller())
+            owner = ref(caller or self.runner.current_caller())
+            self._owners[lease] = Ownership(owner, is_in_block=is_in_block)
             if auto_renews:
                 self._start_auto_renewal(lease)
         return lease
+
+    def _forget_abandoned_leases(self) -> None:
+        """Drop the lost leases whose owners no longer exist."""
+        for lease, ownership in self._owners.copy().items():
+            is_in_use = ownership.is_in_block or self.leases.is_held(lease)
+            if ownership.owner() is None and not is_in_use:
+                self._owners.pop(lease, None)
+
+    def _is_in_block(self, lease: HeldLease | None) -> bool:
+        ownership = None if lease is None else self._owners.get(lease)
+        return ownership is not None and ownership.is_in_block
 
     def _start_auto_renewal(self, lease: HeldLease) -> None:
         lease.auto_renews = True
         self.leases.start_renewal_job()
 
-    def _callers_lease(self) -> HeldLease | None:
-        """Return the caller's newest lease, even if it is lost."""
+    def _callers_lease(self, caller: object = None) -> HeldLease | None:
+        """Return the newest lease of *caller*, by default the running one, even if it is lost."""
         check_for_fork()
-        caller = self.runner.current_caller()
-        owners = reversed(self._owners.copy().items())
-        return next((lease for lease, owner in owners if owner() is caller), None)
+        caller = caller or self.runner.current_caller()
+        newest_first = reversed(self._owners.copy().items())
+        return next((lease for lease, each in newest_first if each.owner() is caller), None)
 
     def _current_lease(self) -> HeldLease | None:
         """Return the caller's lease, or else the newest lease: one thread may act for another."""
@@ -91,7 +132,7 @@ class AcquirableRecipe(KeyedRecipe, ABC):
         """Release *lease*; return whether it was held until now."""
         if lease is None:
             return False
-        if ends_with_block or not lease.auto_renews:
+        if ends_with_block or not self._is_in_block(lease):
             self._owners.pop(lease, None)
         return await self._release_lease(lease, call)
 
@@ -107,50 +148,70 @@ class FencedRecipe(AcquirableRecipe, ABC):
     higher token was issued before.
     """
 
-    _last_acquisition: tuple[HeldLease, ref[object], bool] | None = None
-    """
-    The last lease that a call returned, its requester, and whether the call had a timeout.
+    _last_timed_poll: HeldLease | None = None
+    """The lease that the last call returned, if that call had a timeout and no auto-renewal."""
 
-    The requester is the thread or task for which the call was made; see :func:`with_requester`.
-    """
-
-    async def _acquire_or_renew(
-        self, call: RecipeCall, *, auto_renews: bool = False, requester: object = None
+    async def _acquire(
+        self, call: RecipeCall, *, auto_renews: bool, requester: object
     ) -> HeldLease | None:
-        """Return the caller's lease, newly acquired or renewed; None after the deadline."""
+        """
+        Return a lease for *requester*; None after the deadline.
+
+        The requester is the thread or task for which the call is made; see :func:`with_requester`.
+        """
         requester = requester or self.runner.current_caller()
+        previous_lease = self._callers_lease(requester)
+        if auto_renews:
+            self._refuse_second_acquisition(previous_lease)
+            return await self._replace(previous_lease, call, auto_renews=True, owner=requester)
         has_timeout = call.deadline.at < inf
-        previous_lease = self._callers_lease()
-        if not previous_lease:
-            previous_lease = self._take_over_orphaned_lease(requester, has_timeout=has_timeout)
-        lease = previous_lease
-        if previous_lease is not None:
-            await call.retry_on_outage(partial(self._renew_lease, previous_lease, call))
-            auto_renews = auto_renews or previous_lease.auto_renews
-        if not self.leases.is_held(previous_lease):
-            lease = self._assign_to_caller(await self._wait_in_queue(call), auto_renews=auto_renews)
+        if previous_lease is None and has_timeout:
+            previous_lease = self._take_over_last_poll(requester)
+        lease = await self._renew_if_held(previous_lease, call)
+        if lease is None:
+            lease = await self._replace(previous_lease, call, auto_renews=False, owner=requester)
         if lease is not None:
-            if previous_lease not in (None, lease):
-                self._owners.pop(previous_lease, None)
-            if auto_renews:
-                self._start_auto_renewal(lease)
-            self._last_acquisition = lease, ref(requester), has_timeout
+            self._last_timed_poll = lease if has_timeout else None
         return lease
 
-    def _take_over_orphaned_lease(
-        self, requester: object, *, has_timeout: bool
+    def _refuse_second_acquisition(self, callers_lease: HeldLease | None) -> None:
+        if self.leases.is_held(callers_lease):
+            raise RuntimeError(
+                f"this thread or task holds {self.key!r} already: release it first. To renew it "
+                "by calling in a loop, pass auto_renew=False to each call. Tasks that share a "
+                "thread pool need the recipe's Async class"
+            )
+
+    async def _renew_if_held(self, lease: HeldLease | None, call: RecipeCall) -> HeldLease | None:
+        if lease is not None:
+            await call.retry_on_outage(partial(self._renew_lease, lease, call))
+        return lease if self.leases.is_held(lease) else None
+
+    async def _replace(
+        self, ended_lease: HeldLease | None, call: RecipeCall, *, auto_renews: bool, owner: object
     ) -> HeldLease | None:
-        """Take over the last lease if its owner has exited, for its requester or the next poll."""
+        """Wait for a new lease, which takes the place of any *ended_lease* of *owner*."""
+        is_in_block = self._is_in_block(ended_lease)
+        lease = self._assign_to_caller(
+            await self._wait_in_queue(call),
+            auto_renews=auto_renews or is_in_block,
+            is_in_block=is_in_block,
+            caller=owner,
+        )
+        if lease is not None and ended_lease is not None:
+            self._owners.pop(ended_lease, None)
+        return lease
+
+    def _take_over_last_poll(self, requester: object) -> HeldLease | None:
+        """Give the lease of the last poll to *requester*, if its owner has exited."""
         with self._lock:
-            if self._last_acquisition is None or self._last_acquisition[0] not in self._owners:
+            lease = self._last_timed_poll
+            if lease is None or lease.auto_renews:
                 return None
-            lease, last_requester, had_timeout = self._last_acquisition
-            is_next_poll = has_timeout and had_timeout and self._has_ended(last_requester)
-            if lease.auto_renews or not (last_requester() is requester or is_next_poll):
+            ownership = self._owners.get(lease)
+            if ownership is None or not self._has_ended(ownership.owner):
                 return None
-            if not self._has_ended(self._owners.get(lease, last_requester)):
-                return None
-            self._owners[lease] = ref(self.runner.current_caller())
+            ownership.owner = ref(requester)
             return lease
 
     def _has_ended(self, caller: ref[object]) -> bool:
@@ -162,14 +223,32 @@ class FencedRecipe(AcquirableRecipe, ABC):
 
     async def _enter(self) -> int:
         """Wait for as long as it takes, renew in the background, and return the token."""
-        callers_lease = self._callers_lease()
-        if callers_lease is not None and callers_lease.auto_renews:
+        previous_lease = self._callers_lease()
+        if self._is_in_block(previous_lease):
             raise RuntimeError(f"this caller is already inside a with block of {self.key!r}")
+        if previous_lease is not None and previous_lease.auto_renews:
+            self._refuse_second_acquisition(previous_lease)
         with self._new_call() as call:
-            lease = await self._acquire_or_renew(call, auto_renews=True)
+            lease = await self._renew_if_held(previous_lease, call)
+            lease = lease or await self._wait_in_queue(call)
         if lease is None:
             raise ClosedError(f"another thread or task has ended the wait for {self.key!r}")
+        if previous_lease is not None:
+            self._owners.pop(previous_lease, None)
+        self._assign_to_caller(lease, auto_renews=True, is_in_block=True)
         return lease.token
+
+
+class _MethodWithRequester(NonAtomicMethod):
+    """A recipe's bound method. Like its base class, it refuses a call from an atomic function."""
+
+    @override
+    def __call__(self, /, *arguments: Any, **options: Any) -> Any:
+        runner = self.args[0].runner
+        caller = runner.current_caller()
+        # Outside of any task, the task that runs the method will be the requester.
+        requester = None if caller is runner else caller
+        return super().__call__(*arguments, _requester=requester, **options)
 
 
 def with_requester(method: M) -> M:
@@ -184,8 +263,6 @@ def with_requester(method: M) -> M:
         def __get__(self, recipe: FencedRecipe | None, _: type) -> Any:
             if not recipe:
                 return method
-            function = cast("Callable[..., Any]", method)
-            # The wrapper also refuses a call from inside a transaction (an atomic function).
-            return NonAtomicMethod(function, recipe, _requester=recipe.runner.current_caller())
+            return _MethodWithRequester(cast("Callable[..., Any]", method), recipe)
 
     return cast("M", RequesterBinder())

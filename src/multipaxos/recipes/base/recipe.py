@@ -19,6 +19,7 @@ from multipaxos.client.atomic.attempt import NonAtomicMethod
 from multipaxos.client.calls import to_strings
 from multipaxos.client.methods import AsyncMethods, BlockingMethods
 from multipaxos.errors import MultipaxosError
+from multipaxos.recipes.execution.callbacks import Callback
 from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner, is_outage, log
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
@@ -40,7 +41,7 @@ class RecipeOptions(TypedDict, total=False):
     long a key outlives its holder (default: 10). *clock_rate_error* is the tolerated error of
     *clock*'s rate (default: 0.01). *on_lost* is called with a key that is no longer held (default:
     a warning). *on_doubt* is called with True when a renewal goes unanswered, and with False when a
-    renewal succeeds.
+    renewal succeeds. Under asyncio, both callbacks may be coroutine functions.
     """
 
     name: str | None
@@ -65,7 +66,7 @@ class Recipe:
     """
     The base class of recipes and sessions.
 
-    *value* is the store. *leases* is the session's set of leases, or the recipe's own set.
+    *leases* is the session's set of leases, or the recipe's own set.
     """
 
     is_async: ClassVar = False
@@ -85,7 +86,7 @@ class Recipe:
 
     def __init__(
         self,
-        value: StoreOrSession,
+        store: StoreOrSession,
         *,
         name: str | None = None,
         lease_seconds: float | None = None,
@@ -94,7 +95,7 @@ class Recipe:
         on_doubt: OnRenewalInDoubt | None = None,
         clock: Callable[[], float] | None = None,
     ) -> None:
-        """Build on the store or session *value*; see :class:`RecipeOptions` for the rest."""
+        """Build on a *store* or a session; see :class:`RecipeOptions` for the rest."""
         options: dict[str, Any] = {
             "name": name,
             "lease_seconds": lease_seconds,
@@ -105,34 +106,41 @@ class Recipe:
         explicit_options = {
             option: setting for option, setting in options.items() if setting is not None
         }
-        self.session = value if isinstance(value, Recipe) else None
+        self.session = store if isinstance(store, Recipe) else None
         if self.session is not None and explicit_options:
             raise TypeError(f"{min(explicit_options)} belongs to the session: pass it there")
+        self.runner: Any = self.session.runner if self.session else _get_runner(store)
+        self.store = self.runner.store
+        self._check_kind_of_store()
+        if on_doubt is not None:
+            explicit_options["on_doubt"] = Callback(on_doubt, self.runner, role="on_doubt")
         self.leases: LeaseSet
-        default_on_lost: OnLost
+        self.on_lost: OnLost
         if self.session:
             self.leases = self.session.leases
-            default_on_lost = self.session.on_lost
+            self.on_lost = self.session.on_lost
         else:
-            self.leases = self.leases_type(_get_runner(value), **explicit_options)
-            default_on_lost = _warn_of_async_loss if self.is_async else _warn_of_loss
-        self.on_lost: OnLost = on_lost or default_on_lost
-        self.runner: Any = self.leases.runner
+            self.leases = self.leases_type(self.runner, **explicit_options)
+            self.on_lost = _warn_of_async_loss if self.is_async else _warn_of_loss
+        if on_lost is not None:
+            self.on_lost = Callback(on_lost, self.runner, role="on_lost")
         if self.shares_leases and not (self.session or on_doubt or clock):
             sharing_key = (name, lease_seconds, clock_rate_error)
             self.leases = self.runner.shared_object(sharing_key, lambda: self.leases)
-        self.value = self.runner.store
-        if self.runner.is_async != self.is_async:
-            class_name = type(self).__name__
-            if self.is_async:
-                counterpart_name = class_name.removeprefix("Async")
-                store_description = "blocks"
-            else:
-                counterpart_name = f"Async{class_name}"
-                store_description = "is for asyncio"
-            raise TypeError(
-                f"this store {store_description}: use {counterpart_name} instead of {class_name}"
-            )
+
+    def _check_kind_of_store(self) -> None:
+        if self.runner.is_async == self.is_async:
+            return
+        class_name = type(self).__name__
+        if self.is_async:
+            counterpart_name = class_name.removeprefix("Async")
+            store_description = "blocks"
+        else:
+            counterpart_name = f"Async{class_name}"
+            store_description = "is for asyncio"
+        raise TypeError(
+            f"this store {store_description}: use {counterpart_name} instead of {class_name}"
+        )
 
     @property
     def name(self) -> str:
@@ -178,10 +186,10 @@ class KeyedRecipe(Recipe):
     """A recipe whose keys all start with *key*."""
 
     def __init__(
-        self, session: StoreOrSession, *, key: str, **options: Unpack[RecipeOptions]
+        self, store: StoreOrSession, *, key: str, **options: Unpack[RecipeOptions]
     ) -> None:
-        """Build on a store or a *session*; nothing is written yet."""
-        super().__init__(session, **options)
+        """Build on a *store* or a session; nothing is written yet."""
+        super().__init__(store, **options)
         (self.key,) = to_strings([key])
         if not isinstance(self.key, str):
             raise TypeError(f"key must be a string, not {key!r}")

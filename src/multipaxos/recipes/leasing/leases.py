@@ -13,7 +13,6 @@ D. Cheriton, Leases, 1989)
 
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from math import ceil, floor, inf, log2
@@ -23,6 +22,7 @@ from weakref import WeakSet
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.keyspace.lock_records import mark_lost
 from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.execution.callbacks import log_callback_errors
 from multipaxos.recipes.execution.calls import (
     RETRY_SECONDS,
     BackgroundJob,
@@ -117,15 +117,6 @@ _RENAMED_FIELDS = {
     "ended": "ended_event",
     "is_dropped": "is_unreferenced",
 }
-
-
-@contextmanager
-def log_callback_errors() -> Iterator[None]:
-    """Log an exception of a user's callback, which must not end a background job."""
-    try:
-        yield
-    except Exception:  # noqa: BLE001 - a callback may raise anything
-        log.exception("a callback raised an exception")
 
 
 all_lease_sets: "WeakSet[LeaseSet]" = WeakSet()

@@ -146,7 +146,7 @@ class Workload:
         reader = self._make_recipe(AsyncReadLock, key="lock")
         iterations = [
             partial(self._hold_in_block, lock),
-            partial(self._hold_in_block, lock),
+            partial(self._hold_until_release, lock),
             partial(self._poll_lock, lock),
             partial(self._hold_in_block, reader),
         ]
@@ -244,7 +244,8 @@ class Workload:
     def election(self) -> list["Iteration"]:
         """Return a candidate that polls ``campaign``, or one that waits in ``async with``."""
         election: AsyncElection = self._make_recipe(AsyncElection, key="leader")
-        poll = partial(self._poll, "leader", election.campaign, election.resign)
+        campaign = partial(election.campaign, auto_renew=False)
+        poll = partial(self._poll, "leader", campaign, election.resign)
         return [self._rng.choice((poll, partial(self._hold_in_block, election)))]
 
     def semaphore(self) -> list["Iteration"]:
@@ -353,9 +354,18 @@ class Workload:
                 with self._relying_on(contender, recipe, recipe._current_lease(), token):  # noqa: SLF001
                     await self._program.sleep(work_seconds or self._work_seconds())
 
+    async def _hold_until_release(self, lock: AsyncLock) -> None:
+        with self._contend_for(lock.key) as contender, suppress(LockLostError):
+            await lock.acquire()
+            lease = lock._current_lease()  # noqa: SLF001
+            assert lease is not None, "there is no timeout"
+            with self._relying_on(contender, lock, lease, lease.token):
+                await self._program.sleep(self._work_seconds())
+            await lock.release()
+
     async def _poll_lock(self, lock: AsyncLock, **options: float) -> None:
         async def acquire(timeout_seconds: float | None) -> int | None:
-            is_acquired = await lock.acquire(timeout_seconds=timeout_seconds)
+            is_acquired = await lock.acquire(timeout_seconds=timeout_seconds, auto_renew=False)
             return lock.token if is_acquired else None
 
         await self._poll(lock.key, acquire, lock.release, **options)
@@ -487,7 +497,7 @@ class Workload:
             await program.execute("MSET", *(argument for key in keys for argument in (key, "old")))
             for key in keys:
                 program.start(partial(change_soon, key))
-        cache = self._shared.make(AsyncConfiguration, program, prefix=prefix)
+        cache = self._shared.make(AsyncConfiguration, program, prefix=prefix, json=False)
         with suppress(MultipaxosError):
             self._shared.config_caches.append((program, prefix, await cache.__aenter__()))
         await program.sleep(self._rng.uniform(0, 4))
