@@ -3,12 +3,25 @@
 import gc
 import sys
 import tracemalloc
+from functools import partial
 from itertools import count
 
 import pytest
 from tests.atomic.simulated_store import SimulatedStore
 
 from multipaxos import ReplicatedDict
+from multipaxos.recipes import (
+    AsyncConfiguration,
+    Barrier,
+    Counter,
+    Election,
+    Lock,
+    Party,
+    Queue,
+    Schedule,
+    Semaphore,
+    Session,
+)
 
 
 @pytest.mark.parametrize("prefix", ["", "cart:1", "seats", "größé"])
@@ -49,6 +62,67 @@ def test_equal_and_separate_prefixes_are_allowed(store):
     dicts[0]["k"] = 1
 
     assert [*map(len, [everything, *dicts])] == [1, 1, 1, 0, 0, 0]
+
+
+SINGLE_NAME_RECIPES = [Lock, Counter, partial(Schedule, every_seconds=60)]
+FOLDER_RECIPES = [
+    Queue,
+    Election,
+    Party,
+    partial(Semaphore, permits=2),
+    partial(Barrier, parties=2),
+]
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+@pytest.mark.parametrize(
+    "recipe, key, prefix",
+    [
+        *((recipe, "orders/17", "orders/") for recipe in SINGLE_NAME_RECIPES + FOLDER_RECIPES),
+        *((recipe, "jobs", "jobs/") for recipe in FOLDER_RECIPES),
+        (Queue, "jobs", "jobs/item/"),
+        (Lock, "seats/", "seats/"),
+        (Lock, "seats", "seats#"),
+    ],
+)
+def test_a_dict_and_a_recipe_cannot_share_keys(store, recipe, key, prefix, order):
+    make_first, make_second = order(
+        [partial(ReplicatedDict, store, prefix), partial(recipe, Session(store), key=key)]
+    )
+    living = make_first()
+
+    with pytest.raises(ValueError, match=r"overlap.*allow_overlap=True"):
+        make_second()
+
+    del living
+    make_second()
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+@pytest.mark.parametrize(
+    "make_recipe",
+    [
+        *(partial(recipe, key="seats") for recipe in SINGLE_NAME_RECIPES),
+        partial(Queue, key="seats to print"),
+    ],
+)
+def test_a_recipe_may_be_named_like_a_dict_whose_keys_it_does_not_use(store, make_recipe, order):
+    makers = [partial(ReplicatedDict, store, "seats/"), partial(make_recipe, store)]
+
+    living = [make() for make in order(makers)]
+
+    assert [each.store for each in living] == [store, store]
+
+
+def test_a_configuration_may_show_any_dicts():
+    store = SimulatedStore()
+    flags = ReplicatedDict(store, "flags/eu/", type=bool)
+
+    views = [AsyncConfiguration(store, prefix, type=bool) for prefix in ("flags/eu/", "flags/")]
+
+    assert {
+        each.store for each in (flags, *views, ReplicatedDict(store, "flags/us/", type=bool))
+    } == {store}
 
 
 def test_only_living_dicts_count(store):

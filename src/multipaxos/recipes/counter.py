@@ -18,6 +18,7 @@ class BaseCounter(KeyedRecipe):
     """A counter at *key* that resets *window_seconds* after its first addition, or never."""
 
     is_paced = False  # No concurrency limit: concurrent additions are batched into one request.
+    key_separators = ""
 
     def __init__(
         self, store: StoreOrSession, *, key: str, window_seconds: float | None = None

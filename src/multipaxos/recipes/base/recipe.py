@@ -17,6 +17,7 @@ from typing_extensions import override
 
 from multipaxos.client.atomic.attempt import NonAtomicMethod
 from multipaxos.client.calls import to_strings
+from multipaxos.client.key_owners import register_recipe
 from multipaxos.client.methods import AsyncMethods, BlockingMethods
 from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.execution.callbacks import Callback
@@ -185,6 +186,9 @@ class Recipe:
 class KeyedRecipe(Recipe):
     """A recipe whose keys all start with *key*."""
 
+    key_separators: ClassVar = "#/"
+    """The characters that follow *key* in the recipe's other keys."""
+
     def __init__(
         self, store: StoreOrSession, *, key: str, **options: Unpack[RecipeOptions]
     ) -> None:
@@ -193,6 +197,8 @@ class KeyedRecipe(Recipe):
         (self.key,) = to_strings([key])
         if not isinstance(self.key, str):
             raise TypeError(f"key must be a string, not {key!r}")
+        kind = type(self).__name__
+        self._registration = register_recipe(self.store, kind, self.key, self.key_separators)
 
     def _outage_tolerant_call(self, seconds: float | None) -> "_OutageTolerantCall":
         call = self._new_call(seconds)
