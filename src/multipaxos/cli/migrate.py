@@ -68,12 +68,25 @@ def source_and_target_options(command: F) -> F:
     help="Only say whether all keys would fit and the application would work; write nothing.",
 )
 @click.option("--replace", is_flag=True, help="Overwrite keys that differ at TARGET.")
+@click.option(
+    "--allow-writes",
+    is_flag=True,
+    help="Do not fail just because SOURCE's count of changes moves during the comparison. TARGET "
+    "may then lack those changes.",
+)
 @timeout_option(
     default=OUTAGE_SECONDS, help="Give up if the source or the target is unavailable for this long."
 )
 @source_and_target_options
 def migrate(
-    source: str, target: str, check: bool, replace: bool, timeout_seconds: float, **files: Any
+    source: str,
+    target: str,
+    *,
+    check: bool,
+    replace: bool,
+    allow_writes: bool,
+    timeout_seconds: float,
+    **files: Any,
 ) -> None:
     """
     Copy all databases of SOURCE to TARGET, with their types and expiries.
@@ -111,7 +124,7 @@ def migrate(
             if check:
                 _only_check(migration, printer)
             else:
-                _migrate(migration, printer)
+                _migrate(migration, printer, allows_writes=allow_writes)
     except MigrationError as error:
         raise CliFailureError(as_sentence(printable(str(error)))) from error
 
@@ -136,7 +149,7 @@ def _only_check(migration: Migration, printer: "ProgressPrinter") -> None:
         raise CliFailureError(" ".join(failures))
 
 
-def _migrate(migration: Migration, printer: "ProgressPrinter") -> None:
+def _migrate(migration: Migration, printer: "ProgressPrinter", *, allows_writes: bool) -> None:
     _check_application(migration)
     if migration.source_is_replica:
         click.echo("The source is a replica. Waiting for it to hear from its master.")
@@ -146,7 +159,7 @@ def _migrate(migration: Migration, printer: "ProgressPrinter") -> None:
     with printer.show_pass("copying"):
         migration.copy()
     with printer.show_pass("comparing"):
-        totals = migration.compare()
+        totals = migration.compare(allows_writes=allows_writes)
     keys = totals.keys
     matching_count = max(0, keys - migration.failed_keys)
     if failures := _failures(migration, totals, "could not be copied"):

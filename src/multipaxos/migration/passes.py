@@ -34,6 +34,7 @@ from multipaxos.migration.comparison import (
 from multipaxos.migration.large_keys import CollectionSize, commands_over_memory_limit
 from multipaxos.migration.limits import TargetLimits, bytes_of_chunk, bytes_of_keys
 from multipaxos.migration.reading import SourceEntry, read_batches
+from multipaxos.migration.server_checks import ChangeCount
 from multipaxos.migration.store_client import (
     ConnectionDroppedError,
     MigrationError,
@@ -230,21 +231,33 @@ class Migration:
         if self._target.connection_count > connections:
             self.clean_up()
 
-    def compare(self) -> Totals:
+    def compare(self, *, allows_writes: bool = False) -> Totals:
         """
         Report the source's keys that are missing or different at the target.
 
         Raises MigrationError if the copy as a whole cannot be trusted, for example because the
-        target has restarted during the comparison.
+        target has restarted during the comparison. Unless *allows_writes* is set, it also does if
+        the source has changed, because the change may concern a key that was already compared.
         """
         before = self._retry(self._target_loss_indicators)
-        totals = self._run_pass(self._compare)
+        totals, changes_before, changes_after = self._compare_between_counts()
+        if changes_after.last_save != changes_before.last_save and not allows_writes:
+            # The save has reset the count, which may hide a write. Without further writes, Redis
+            # does not save again by itself, so one more comparison is enough.
+            totals, changes_before, changes_after = self._compare_between_counts()
         self.wait_for_master()
         self._require_all_keys_seen(totals)
         if self._retry(self._target_loss_indicators) != before:
             raise MigrationError(
                 "the target has restarted, failed over or evicted keys during the comparison, so "
                 "it may have lost some. Run the command again"
+            )
+        if changes_after != changes_before and not allows_writes:
+            raise MigrationError(
+                "the source's count of changes has moved during the comparison, so the target may "
+                f"lack a write. Stop all programs that write to the source. {RESTART_HINT}. If "
+                "those writes may be lost, or go to a database that you do not copy, pass "
+                "--allow-writes"
             )
         return totals
 
@@ -256,6 +269,13 @@ class Migration:
         )
 
     # -- changes that no single key shows ----------------------------------------------------------
+
+    def _compare_between_counts(self) -> tuple[Totals, ChangeCount, ChangeCount]:
+        """Compare all keys; also return the source's count of changes before and after that."""
+        count_changes = partial(server_checks.change_count, self._source)
+        before = self._retry(count_changes)
+        totals = self._run_pass(self._compare)
+        return totals, before, self._retry(count_changes)
 
     def _target_loss_indicators(self) -> tuple[str | None, str | None]:
         """Return a value that changes whenever the target may have lost keys."""

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from typing import NamedTuple
 
 from multipaxos.machines.keyspace.databases import DATABASES
 from multipaxos.migration.store_client import (
@@ -66,6 +67,22 @@ def require_replication_progress(source: StoreClient, earlier_info: Mapping[str,
             f"the source is a replica that hears nothing from its master, {_master_address(info)}, "
             "so its data may be old. Copy from the master"
         )
+
+
+class ChangeCount(NamedTuple):
+    """A Redis's count of changes. Its fields are None for a store that reports no such count."""
+
+    changes: str | None
+    """The number of changes since the last save."""
+    last_save: tuple[str | None, str | None]
+    """Identifies the last save, by its time and its number."""
+
+
+def change_count(store: StoreClient) -> ChangeCount:
+    """Return the count of changes in all databases of *store*. A key that expires is no change."""
+    info = store.info()
+    last_save = (info.get("rdb_last_save_time"), info.get("rdb_saves"))
+    return ChangeCount(info.get("rdb_changes_since_last_save"), last_save)
 
 
 def _master_address(info: Mapping[str, str]) -> str:

@@ -141,8 +141,8 @@ def run_before_phase(
     """Have *action* happen just before the method of Migration with this *name*."""
     method = getattr(Migration, name)
 
-    def wrapper(*arguments: Any) -> Any:
+    def wrapper(*arguments: Any, **options: Any) -> Any:
         action()
-        return method(*arguments)
+        return method(*arguments, **options)
 
     monkeypatch.setattr(Migration, name, wrapper)

@@ -7,7 +7,7 @@ Here, "master" and "link" refer to Redis replication.
 import os
 import signal
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +25,7 @@ from tests.live.migration.servers import (
 )
 
 from multipaxos.instruments.cli.server_harness import free_ports
+from multipaxos.migration.passes import Migration
 from multipaxos.migration.store_client import Command, StoreClient
 
 pytestmark = PYTEST_MARKS
@@ -196,6 +197,73 @@ def test_a_write_to_the_source_after_the_copy_is_noticed(
     migration = migrate(redis, other_redis)
 
     assert (migration.exit_code, expected_text in migration.output) == (1, True)
+
+
+def run_after_first_comparison(
+    monkeypatch: pytest.MonkeyPatch, action: Callable[[], object]
+) -> None:
+    """Have *action* happen once, when the first batch of keys has been compared."""
+    compare = Migration._compare  # noqa: SLF001
+    pending = [action]
+
+    def wrapper(*arguments: Any) -> int:
+        size = compare(*arguments)
+        if pending:
+            pending.pop()()
+        return size
+
+    monkeypatch.setattr(Migration, "_compare", wrapper)
+
+
+@pytest.mark.parametrize("options, exit_code", [((), 1), (("--allow-writes",), 0)])
+def test_a_write_to_a_compared_key_fails_the_copy_unless_it_is_allowed(
+    options: tuple[str, ...],
+    exit_code: int,
+    redis: Any,
+    other_redis: Any,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    redis.set("orders", 1)
+    run_after_first_comparison(monkeypatch, lambda: redis.incr("orders"))
+
+    migration = migrate(redis, other_redis, *options)
+
+    assert (migration.exit_code, other_redis.get("orders")) == (exit_code, b"1")
+    assert ("pass --allow-writes" in migration.output) == bool(exit_code)
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_a_save_of_the_source_neither_fails_the_copy_nor_hides_a_write(
+    is_written: bool, redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A save resets the count of changes."""
+
+    def save() -> None:
+        if is_written:
+            redis.incr("orders")
+        redis.save()
+
+    redis.set("orders", 1)
+    if is_written:
+        redis.save()  # The count is 0 before the comparison, and after it.
+    run_after_first_comparison(monkeypatch, save)
+
+    migration = migrate(redis, other_redis)
+
+    assert migration.exit_code == is_written, migration.output
+    assert ("another value or expiry" in migration.output) == is_written
+
+
+def test_a_key_that_expires_during_the_comparison_is_no_change(
+    redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    redis.set("lasting", "1")
+    run_before_phase(monkeypatch, "check", lambda: redis.set("brief", "1", px=1000))
+    run_after_first_comparison(monkeypatch, lambda: wait_for(lambda: not redis.exists("brief")))
+
+    migration = migrate(redis, other_redis)
+
+    assert migration.exit_code == 0, migration.output
 
 
 def test_keys_that_expire_meanwhile_do_not_fail_the_copy(
