@@ -164,6 +164,48 @@ def test_a_job_runs_once_per_period_and_its_leftover_processes_are_killed(
     assert wait_for_result(start_lock("period", "echo again", *period_options)) == (0, "", "")
 
 
+@pytest.mark.parametrize(
+    "host_zone, options, is_reported",
+    [
+        ("CET-1CEST,M3.5.0,M10.5.0/3", "--period 1d", True),
+        ("UTC0", "--period 1d", False),
+        ("CET-1CEST,M3.5.0,M10.5.0/3", "--period 1d --zone UTC", False),
+        ("CET-1CEST,M3.5.0,M10.5.0/3", "--period 7d", False),
+    ],
+)
+def test_a_day_that_summer_time_skips_is_reported(
+    store: BlockingReplicatedValue,
+    config_path: Path,
+    host_zone: str,
+    options: str,
+    is_reported: bool,
+) -> None:
+    """Cron's starts at 01:30 in Berlin on 29 and 30 March 2026 fall into one day of UTC."""
+    assert store.is_running
+    arguments = ["lock", host_zone + options, f"--config={config_path}", *options.split()]
+
+    def start_at(utc: str) -> tuple[int, str]:
+        program = f"""
+import datetime, time_machine
+from multipaxos.cli import main
+time_machine.travel(datetime.datetime.fromisoformat("{utc}Z").timestamp()).start()
+main()
+"""
+        command = [sys.executable, "-c", program, *arguments, "--", "true"]
+        variables = os.environ | {"TZ": host_zone}
+        done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+        return done.returncode, done.stderr
+
+    assert start_at("2026-03-29T00:30") == (0, "")
+    assert start_at("2026-03-29T00:31") == (3, "")
+    exit_code, stderr = start_at("2026-03-29T23:30")
+
+    assert (exit_code, bool(stderr)) == (3, is_reported)
+    if is_reported:
+        assert "not run on 2026-03-30: the run of 2026-03-29" in stderr
+        assert "--zone" in stderr
+
+
 def test_a_period_that_is_skipped_says_so_even_without_a_terminal(
     start_lock: StartLockProcess, store: BlockingReplicatedValue
 ) -> None:

@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from datetime import datetime
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -164,8 +165,9 @@ def lock(
     if zone is not None and not period:
         raise BadInputError("--zone needs --period.")
     # Fix the period before connecting, so that a delayed start does not use up the next period.
+    started_at = time.time()
     with as_bad_input(ValueError):
-        period_range = period_bounds(time.time(), period, zone) if period else None
+        period_range = period_bounds(started_at, period, zone) if period else None
     if wait is None:
         tries_once = no_wait or period
         wait = 0 if tries_once else inf
@@ -193,10 +195,30 @@ def lock(
                 sys.exit(job.exit_code)
             # A negative code means death by a signal, which shells report as 128 plus its number.
             sys.exit(EXIT_SIGNAL - job.exit_code)
-    if sys.stderr.isatty():
-        what = "the lock or this period" if period else "the lock"
-        click.echo(f"not done: somebody else has {what}", err=True)
+    if period and zone is None and reservation and reservation.used_at is not None:
+        _report_skipped_day(reservation.used_at, started_at, period)
+    _tell_terminal_of_holder("the lock or this period" if period else "the lock")
     sys.exit(busy_code)
+
+
+def _tell_terminal_of_holder(what: str) -> None:
+    """Say that somebody else has *what*, except under cron, which would send that as mail."""
+    if sys.stderr.isatty():
+        click.echo(f"not done: somebody else has {what}", err=True)
+
+
+def _report_skipped_day(used_at: float, started_at: float, period_seconds: float) -> None:
+    """Say so if a period of UTC has swallowed a start that is due by this host's calendar."""
+    used_on = datetime.fromtimestamp(used_at).astimezone().date()
+    today = datetime.fromtimestamp(started_at).astimezone().date()
+    # A period of several days is meant to skip the days in between.
+    days_per_period = max(1, period_seconds // UNITS["d"])
+    if abs(today - used_on).days >= days_per_period:
+        click.echo(
+            f"The command was not run on {today}: the run of {used_on} has used up this period, "
+            "which is counted in UTC. Name this host's time zone with --zone.",
+            err=True,
+        )
 
 
 @contextmanager

@@ -85,6 +85,8 @@ class PeriodReservation:
         self.leases = leases
         self.lock_key = key
         self.key = f"{key}{PERIOD_KEY_INFIX}{start:.15g}"
+        self.used_at: float | None = None
+        """The Unix time at which another caller has used up the period, once that is known."""
         self._start_deadline = end + LATE_SECONDS_MAX
         """
         The Unix time after which the job must not start, because the key of another caller that has
@@ -120,6 +122,8 @@ class PeriodReservation:
                 self.warn("is skipped: its period is long over")
             return not is_late
         holder = parse_holder(value)
+        if since := parse_lease_fields(value).get("since"):
+            self.used_at = float(since)
         if RESERVED_MARKER in parse_lease_fields(value):
             self.warn(f"is skipped here: {holder} has reserved the period, but not started")
         elif await call.retry_on_outage(lambda: self._is_abandoned(value, call)):
