@@ -195,6 +195,9 @@ def test_edits_at_the_same_time_are_all_kept(path: Path) -> None:
         (["add", "bob", "--read", ""], "empty prefix"),
         (["add", "bob", "--read", "\udcff"], "printable UTF-8"),
         (["add", "bob", "--certificate", "ann.example.org"], "both have the certificate"),
+        (["add", "bob", "--write", "billing"], 'as in billing/, or write "billing*"'),
+        (["grant", "ann", "--read", "a/", "--read", "team1"], "would also cover longer names"),
+        (["grant", "ann", "--read", "café"], "would also cover longer names"),
         (["remove", "bob"], "has no user bob, only ann"),
         (["remove", "ann", "--admin"], "--admin does not go with remove"),
         (["grant", "ann"], "Say what to grant"),
@@ -206,6 +209,15 @@ def test_a_bad_edit_changes_nothing(path: Path, arguments: list[str], cause: str
 
     assert (result.exit_code, path.read_text()) == (2, USERS_TOML)
     assert cause in result.stderr
+
+
+def test_a_right_without_a_separator_stays_valid_in_a_file_or_with_a_star(tmp_path: Path) -> None:
+    path = write_users_file(tmp_path, b'[users.ann]\nwrite = ["billing", "old"]')
+
+    run_users(path, "grant", "ann", "--write", "shop*", "--write", "jobs:")
+    run_users(path, "revoke", "ann", "--write", "old")
+
+    assert read_users(path)["ann"].write == ("billing", "shop", "jobs:")
 
 
 def test_databases_are_granted_and_revoked_like_prefixes(path: Path) -> None:

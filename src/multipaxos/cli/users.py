@@ -15,6 +15,7 @@ from multipaxos.cli.framework.output import table_lines
 from multipaxos.cli.framework.parameters import FILE, file_option, refuse_options
 from multipaxos.cli.framework.toml_edits import with_user
 from multipaxos.configuration import users as users_file
+from multipaxos.configuration.advice import shell_quote
 from multipaxos.configuration.password import read_password
 from multipaxos.configuration.password_hash import hash_password, make_password, verify_password
 from multipaxos.configuration.user_editions import with_new_stamp
@@ -85,7 +86,8 @@ def users(
     List the users in FILE, or change the user NAME. No server is asked.
 
     "add" makes a user, and FILE if need be; "remove" deletes one. "grant" and "revoke" give and
-    take rights or certificates. --read, --write, --database and --certificate may be repeated.
+    take rights or certificates. --read, --write, --database and --certificate may be repeated. A
+    PREFIX ends with a separator, as in billing/, or with a star.
 
     To change a password with no failed request, run "add-password", switch the clients over, and
     run "drop-old-passwords".
@@ -107,6 +109,9 @@ def users(
     if name is None:
         click.echo("\n".join(_format_users(users_file.read_users(path, "FILE"))))
         return
+    if action != "revoke":
+        for prefix in (*read, *write):
+            _require_clear_end(prefix)
     database_numbers: Iterable[int] = DATABASES if "*" in databases else map(int, databases)
     requested = User(
         certificates=tuple(map(_require_printable, certificates)),
@@ -123,6 +128,18 @@ def users(
         raise BadInputError(f"--password-file names {path}, the users' file: name another.")
     with lock_folder(path.resolve().parent):
         _edit(path, action, users_file.check_user_name(name, "NAME"), requested, password_path)
+
+
+def _require_clear_end(prefix: str) -> None:
+    """Refuse a *prefix* that looks like the name of one key or one team, but covers more."""
+    if prefix[-1:].isalnum():
+        with_separator = shell_quote(f"{prefix}/")
+        with_star = shell_quote(f"{prefix}*")
+        raise BadInputError(
+            f"A right on {prefix!r} would also cover longer names, such as {prefix + '-eu/'!r}. "
+            f"End it with a separator, as in {with_separator}, or write {with_star} to cover "
+            f"every key that begins with {prefix!r}."
+        )
 
 
 def _require_printable(argument: str) -> str:
