@@ -449,3 +449,15 @@ def test_a_broken_pipe_is_reported_once() -> None:
     _emit_every_event_kind(TraceObserver("A", lambda: 0.0, [sink]))
 
     assert [type(error) for error in closed] == [BrokenPipeError]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="the folder's permissions apply")
+def test_only_its_owner_may_read_a_new_or_continued_trace(tmp_path: Path) -> None:
+    new, old = tmp_path / "new", tmp_path / "old"
+    old.touch()
+    old.chmod(0o644)
+
+    for path in (new, old):
+        FileSink(path).close()
+
+    assert [path.stat().st_mode & 0o777 for path in (new, old)] == [0o600, 0o600]

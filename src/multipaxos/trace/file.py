@@ -6,12 +6,15 @@ import os
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
 from multipaxos.text_file import TextFileError, error_with_path, read_lines
 from multipaxos.trace.events import TIME_DECIMALS, TraceEvent
 from multipaxos.trace.schema import EMPTY_TRACE_ERROR, TraceError, check_next_event
+
+PRIVATE_MODE = 0o600
 
 
 class FileSink:
@@ -26,15 +29,21 @@ class FileSink:
         """
         Open *path* for appending. Raises OSError if that fails, or if the file is not a trace.
 
+        The events contain stored values, so only the file's owner may read it.
+
         A partial last line, left by a killed process, is removed: it would make the rest
         unreadable. A complete last line that only lacks its newline gets one.
         """
         self.path = path
-        if path.is_file() and path.stat().st_size:
-            _repair_last_line(path)
+        if path.is_file():
+            if path.stat().st_size:
+                _repair_last_line(path)
+            with suppress(PermissionError):  # Another user owns the file, and decides who reads it.
+                path.chmod(PRIVATE_MODE)
         # One write per line: a killed process rarely leaves a partial line, and processes that
         # share a file do not interleave within lines.
-        self._file = path.open("ab", buffering=0)
+        opener = partial(os.open, mode=PRIVATE_MODE)
+        self._file = open(path, "ab", buffering=0, opener=opener)  # noqa: SIM115 - see close
 
     def write(self, event: TraceEvent) -> None:
         """Append *event*; after the first failure do nothing."""
