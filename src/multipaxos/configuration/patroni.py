@@ -13,9 +13,10 @@ from typing import Any
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.limits import TOP_LEVEL_CONFIG_KEYS
+from multipaxos.configuration.paths import checked_path
 from multipaxos.configuration.toml_values import read_table
 from multipaxos.configuration.users import check_user_name
-from multipaxos.text_file import read_text, user_path
+from multipaxos.text_file import read_text
 
 SUFFIXES = (".yml", ".yaml")
 SERVER_SOURCE_KEYS = ("hosts", "servers", "config")
@@ -67,9 +68,11 @@ def parse_section(section: object) -> PatroniSection:
     hosts = _read_hosts(options["hosts"]) if "hosts" in options else None
     user = check_user_name(options["user"], "user") if "user" in options else None
     tls_files = {
-        setting: user_path(options[key]) for key, setting in TLS_FILES.items() if key in options
+        setting: checked_path(options[key], key)
+        for key, setting in TLS_FILES.items()
+        if key in options
     }
-    directory = user_path(options["data_dir"]) if "data_dir" in options else None
+    directory = checked_path(options["data_dir"], "data_dir") if "data_dir" in options else None
     return PatroniSection(
         hosts=hosts,
         config_file=options.get("config"),

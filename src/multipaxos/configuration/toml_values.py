@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.text_file import user_path
+from multipaxos.configuration.paths import checked_path
 
 SECONDS_MAX = 3600.0
 RATE_ERROR_LIMIT = 0.5
@@ -32,9 +32,9 @@ def read_path(table: Mapping[str, object], key: str, directory: Path, example: s
     if short_key not in table:
         return None
     name = table[short_key]
-    if not isinstance(name, str) or not name or "\0" in name:
+    if not isinstance(name, str) or not name:
         raise ConfigError(f'{key} must name a file, as in {short_key} = "{example}", not {name!r}')
-    return user_path(name, directory)
+    return checked_path(name, key, directory)
 
 
 def read_boolean(value: object, key: str) -> bool:

@@ -8,9 +8,9 @@ from typing import Any, TypeVar
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.address import Address, ConfigError
 from multipaxos.configuration.config import Config, ServerConfig, read_config
+from multipaxos.configuration.paths import checked_path
 from multipaxos.configuration.server_defaults import ServerDefaults
 from multipaxos.configuration.tls_files import TlsFiles
-from multipaxos.text_file import user_path
 
 T = TypeVar("T", Config, ServerDefaults, TlsFiles)
 
@@ -90,5 +90,5 @@ def _with_paths(section: T) -> T:
     for field in fields(section):
         value = getattr(section, field.name)
         if field.name.endswith(("_file", "_dir")) and isinstance(value, str):
-            paths[field.name] = user_path(value)
+            paths[field.name] = checked_path(value, field.name)
     return replace(section, **paths)

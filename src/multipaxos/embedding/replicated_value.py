@@ -41,6 +41,7 @@ from multipaxos.client.wire import (
 )
 from multipaxos.configuration.advice import add_options_to_commands
 from multipaxos.configuration.config import Config, ConfigError
+from multipaxos.configuration.paths import checked_path
 from multipaxos.configuration.toml_values import SECONDS_MAX
 from multipaxos.embedding.atomic import EmbeddedAtomicRunner
 from multipaxos.embedding.config_loading import config_warnings, read_config, state_directory
@@ -68,7 +69,6 @@ from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.forking import ForkedChildren, check_for_fork, reset_after_fork
 from multipaxos.system.platforms import IS_WINDOWS
-from multipaxos.text_file import user_path
 
 RETRY_SECONDS_MAX = 0.1
 """The longest random delay before a request that found the server busy is retried."""
@@ -163,13 +163,13 @@ class ReplicatedValue(AsyncMethods):
         self.options = ServerOptions(
             config=config,
             uid=uid,
-            directory=user_path(directory or state_directory(config, uid)),
+            directory=checked_path(directory or state_directory(config, uid), "directory"),
             storage=storage or "",
             state=_machine_name(state),
             is_master=master,
             extra=_as_tuple(extra),
             without=_as_tuple(without),
-            trace=None if trace is None else user_path(trace),
+            trace=None if trace is None else checked_path(trace, "trace"),
             transport=config.options.transport or "auto",
             listen=config.options.listen,
         )

@@ -18,11 +18,12 @@ from typing_extensions import override
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.configuration.address import Address, parse_address
 from multipaxos.configuration.config import Config, ServerConfig, built_in_config, load_config
+from multipaxos.configuration.paths import checked_path
 from multipaxos.configuration.server_defaults import TRANSPORTS
 from multipaxos.configuration.state_directory import default_directory
 from multipaxos.errors import as_sentence
 from multipaxos.machines import UnknownMachineError, find_machine
-from multipaxos.text_file import TextFileError, read_text, user_path
+from multipaxos.text_file import TextFileError, read_text
 from multipaxos.trace import printable
 
 CONFIG_VARIABLE = "MULTIPAXOS_CONFIG"
@@ -138,10 +139,10 @@ class FilePath(click.Path):
 
     @override
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        name = _shown_name(param)
         if not str(value):
-            name = _shown_name(param)
             raise BadInputError(f"{name} is empty: name a {self.what}, or leave it out.")
-        return super().convert(user_path(value), param, ctx)
+        return super().convert(checked_path(value, name), param, ctx)
 
 
 class RenamedOption(click.Option):
@@ -283,13 +284,13 @@ config_or_join_option = _config_option(
     "MULTIPAXOS_STATE_DIR describe, or else servers A, B and C on this machine."
 )
 json_option = option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
-quiet_option = option("--quiet", "is_quiet", is_flag=True, help="Do not print the traffic.")
+quiet_option = option("--quiet", "is_quiet", is_flag=True, help="Print no traffic and no values.")
 # Syncs are the periodic catch-up requests.
 verbose_option = option(
     "--verbose",
     "is_verbose",
     is_flag=True,
-    help="Also list the strategies, and print routine traffic: lease renewals and syncs.",
+    help="List the strategies, and print all traffic, with its values, lease renewals and syncs.",
 )
 
 
