@@ -429,6 +429,7 @@ def enter_copy(target: Target, copy: Path) -> None:
     sys.path.insert(0, str(copy / "src"))
     sys.dont_write_bytecode = False
     os.environ |= {"PYTHONPATH": str(copy / "src"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    os.environ["PYTEST_PLUGINS"] = "pytest_multipaxos"  # pyproject.toml has one of its settings.
     for path in target.paths():  # A run that was killed leaves its mutant behind.
         if path.read_text(encoding="utf-8") != original_of(path):
             rewrite(path, original_of(path))

@@ -1,8 +1,9 @@
 """
-The pytest plugin: a fixture with a temporary server, and the option ``--multipaxos-isolate``.
+The pytest plugin: it keeps tests from real data, and has a fixture with a temporary server.
 
-That option redirects ``multipaxos.join()``, with which a program joins its cluster, to a test
-cluster. The app ``multipaxos.django`` does so without the option.
+It redirects ``multipaxos.join()``, with which a program joins its cluster, to a private cluster.
+For that it only names a directory. The first ``join``, in this process or in a subprocess, creates
+the directory and starts the server.
 
 Every run of pytest loads this plugin, even in projects that do not use multipaxos. Such a project
 may have its own module of that name, so the plugin lives outside the package and imports it lazily.
@@ -10,8 +11,13 @@ may have its own module of that name, so the plugin lives outside the package an
 
 from __future__ import annotations  # pytest 6 does not export the classes in our annotations.
 
+import atexit
+import os
+import shutil
 import sys
+import tempfile
 from collections.abc import Generator, Iterator
+from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING
 
@@ -19,16 +25,28 @@ import pytest
 
 if TYPE_CHECKING:
     from multipaxos import Value  # The client class.
+    from multipaxos.joining.isolated_cluster import IsolatedTestCluster
+    from multipaxos.joining.supervisor import Supervisor
 
 running_configs: list[pytest.Config] = []
 """The runs of pytest that are under way in this process, and have loaded this plugin in time."""
+isolated_directory = ""
+"""The directory of the private cluster, which may not exist yet; empty without isolation."""
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    """Add ``--multipaxos-isolate`` and the equivalent ini setting."""
-    help_text = "give join() a private cluster in each process, and empty it before each test"
-    parser.addoption("--multipaxos-isolate", action="store_true", help=help_text)
-    parser.addini("multipaxos_isolate", help_text, type="bool")
+    """Add the ini setting ``multipaxos_isolate``, and the option that turns it on."""
+    parser.addini(
+        "multipaxos_isolate",
+        "false: let join() reach the cluster that it names. true: as --multipaxos-isolate",
+        type="bool",
+        default=None,
+    )
+    parser.addoption(
+        "--multipaxos-isolate",
+        action="store_true",
+        help="start join()'s private cluster even if no test joins, and use it for commands too",
+    )
     # Keep pytest from rewriting the assertions in our packages, which takes a second. It rewrites
     # every package of a distribution with a plugin, and has no public way to opt out.
     packages_to_rewrite: set[str] = getattr(pluginmanager.rewrite_hook, "_must_rewrite", set())
@@ -40,21 +58,13 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None
     """Isolate ``join`` before any ``conftest.py``, or pytest-django, imports the program."""
     running_configs.append(early_config)
     early_config.add_cleanup(lambda: running_configs.remove(early_config))
-    if _is_isolation_wanted(early_config):
-        from multipaxos import ConfigError  # noqa: PLC0415 - see above
-        from multipaxos.joining.isolated_cluster import private_cluster  # noqa: PLC0415
-
-        try:
-            private_cluster()
-        except ConfigError as error:
-            raise pytest.UsageError(f"--multipaxos-isolate: {error}") from None
+    _isolate(early_config)
     yield
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Abort if this plugin was loaded too late to isolate ``join``."""
-    if _is_isolation_wanted(config) and config not in running_configs:
-        raise pytest.UsageError("--multipaxos-isolate: load the plugin with -p pytest_multipaxos")
+    """Isolate ``join`` now, if only a ``conftest.py`` has loaded this plugin."""
+    _isolate(config)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -62,24 +72,63 @@ def pytest_collection(session: pytest.Session) -> None:
     """Add the fixtures that empty the test cluster. By now, pytest-django has loaded the apps."""
     if "multipaxos.django.apps" in sys.modules:
         session.config.pluginmanager.register(_django_reset_plugin())
-    elif _is_isolation_wanted(session.config):
+    elif isolated_directory:
         session.config.pluginmanager.register(_ResetPlugin())
 
 
-def _is_isolation_wanted(config: pytest.Config) -> bool:
+def _isolate(config: pytest.Config) -> None:
+    """Redirect ``join`` for the rest of this process's life, unless *config* forbids that."""
+    global isolated_directory  # noqa: PLW0603 - the package reads it when it is imported
     namespaces = (vars(config.known_args_namespace), vars(config.option))
-    name = "multipaxos_isolate"
-    return any(namespace.get(name) for namespace in namespaces) or bool(config.getini(name))
+    has_option = any(namespace.get("multipaxos_isolate") for namespace in namespaces)
+    setting = has_option or config.getini("multipaxos_isolate")
+    if setting is False or isolated_directory:
+        return
+    if _supervisors():
+        raise pytest.UsageError(
+            "multipaxos: join has run before the plugin, so the tests could reach a real cluster. "
+            "Do not import the program from a plugin, or before pytest starts. To use the real "
+            "cluster, set multipaxos_isolate = false"
+        )
+    name = f"multipaxos-{os.urandom(8).hex()}"
+    isolated_directory = str(Path(tempfile.gettempdir(), name).resolve())
+    os.environ["MULTIPAXOS_ISOLATED"] = isolated_directory
+    if settings := sys.modules.get("multipaxos.joining.settings"):
+        vars(settings)["isolated_directory"] = isolated_directory
+    # Python calls this after the program's own handlers, which may use the store.
+    atexit.register(_clean_up, os.getpid())
+    if setting is True:
+        Path(isolated_directory).mkdir(mode=0o700)
+        _private_cluster()
+
+
+def _supervisors() -> list[Supervisor]:
+    """Return the threads that keep a server running for this process's calls of ``join``."""
+    api = sys.modules.get("multipaxos.joining.api")
+    return [*api.supervisors.values()] if api else []
+
+
+def _private_cluster() -> IsolatedTestCluster:
+    from multipaxos.joining.isolated_cluster import private_cluster  # noqa: PLC0415 - see above
+
+    return private_cluster()
+
+
+def _clean_up(owner_pid: int) -> None:
+    """End the private cluster, if this is the process *owner_pid* and not a forked child."""
+    if os.getpid() == owner_pid:
+        for supervisor in _supervisors():
+            supervisor.stop()
+        shutil.rmtree(isolated_directory, ignore_errors=True)
 
 
 class _ResetPlugin:
-    """Empties the test cluster before each test."""
+    """Empties the private cluster before each test, once some process has joined it."""
 
     @pytest.fixture(autouse=True)
     def _multipaxos_empty(self) -> None:
-        from multipaxos.joining.isolated_cluster import private_cluster  # noqa: PLC0415
-
-        private_cluster().reset()
+        if os.access(isolated_directory, os.F_OK):  # Unlike os.path.exists, tests rarely mock this.
+            _private_cluster().reset()
 
 
 def _django_reset_plugin() -> ModuleType:

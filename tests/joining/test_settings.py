@@ -18,6 +18,7 @@ from multipaxos.joining.peer_list import Entry, parse_entry
 from multipaxos.joining.settings import JoinSettings, read_settings
 
 OLD_SECRET, NEW_SECRET = "o" * 32, "n" * 32
+PLACEHOLDER = "${SHOP_PRODUCTION_MULTIPAXOS_SECRET}"
 VALID_ARGUMENTS: dict[str, Any] = {
     "peers": "app-0, app-1",
     "me": None,
@@ -50,6 +51,11 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ({"secret": "hunter2"}, "at least 32 characters"),
         ({"secret": f"{OLD_SECRET},short"}, "at least 32 characters"),
         ({"secret": OLD_SECRET.encode()}, "not bytes"),
+        ({"secret": "$(cat /run/secrets/shop_cluster_secret)"}, "nothing has expanded.*NEW,TEXT"),
+        ({"secret": f'"{PLACEHOLDER}"'}, "nothing has expanded"),
+        ({"secret": [PLACEHOLDER, PLACEHOLDER.lower()]}, "nothing has expanded"),
+        ({"secret": "${SECRET}"}, "nothing has expanded"),
+        ({"directory": "data\node1"}, "directory has a control character"),
         ({"directory": None}, "needs a persistent directory"),
         ({"directory": ""}, "the path of a directory"),
         ({"directory": "/dev/null/data"}, "directory cannot be used"),
@@ -247,3 +253,13 @@ def test_transport_is_not_written_to_the_configuration(
 
     assert settings.tuning == {"transport": "tcp"}
     assert "transport" not in (settings.directory / "cluster.toml").read_text()
+
+
+@pytest.mark.parametrize(
+    "secrets", [(PLACEHOLDER, NEW_SECRET), (NEW_SECRET, PLACEHOLDER), (f"{PLACEHOLDER}x",)]
+)
+def test_a_placeholder_is_accepted_beside_a_secret_or_as_part_of_one(
+    secrets: tuple[str, ...],
+) -> None:
+    """A cluster that runs with a placeholder must be able to change its secret."""
+    assert read_settings(**VALID_ARGUMENTS | {"secret": ",".join(secrets)}).secrets == secrets

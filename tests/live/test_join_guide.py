@@ -122,7 +122,7 @@ def test_the_django_project_of_release_0_12_works_unchanged(machine):
     _, *parts = re.split(r"(?m)^# (\S+\.py)$", read("tests/releases/0.12.0/django-project"))
     files = dict(zip(parts[::2], parts[1::2], strict=True))
     files["hall/settings.py"] = "from hall.redis_settings import *"
-    test_command = "pytest --ds hall.settings --multipaxos-isolate -n 2"
+    test_command = "pytest --ds hall.settings -n 2"
 
     check_django_project(GuideProject(machine, files), test_command, "2 passed")
 

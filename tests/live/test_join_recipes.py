@@ -48,8 +48,8 @@ def test_all_is_empty(turn, monkeypatch):
 """
 
 
-def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine):
-    """With ``multipaxos_isolate``, our pytest plugin redirects ``join`` to a temporary cluster."""
+@pytest.mark.parametrize("setting", ["", "multipaxos_isolate = true"])
+def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine, setting):
     peers = single_peer_list(machine)
     machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers).wait_for("count: 1")
     app = f"store = join({peers!r}, timeout_seconds=100); flags = Configuration(store, 'flags/')"
@@ -58,7 +58,7 @@ def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine):
         "conftest.py": "import app",
         "test_app.py": USER_TEST_SOURCE,
     }
-    for name, text in (files | {"pytest.ini": "[pytest]\nmultipaxos_isolate = true"}).items():
+    for name, text in (files | {"pytest.ini": f"[pytest]\n{setting}"}).items():
         (machine.folder / name).write_text(text)
     (temporary := machine.folder / "temporary files").mkdir()
 

@@ -146,10 +146,39 @@ def test_another_project_on_the_port_is_not_used(machine):
 
     second, _ = start_with_proxy(machine, **shared_variables, state_dir="second")
     second.wait_for("its server belongs to another directory")
-    third, _ = start_with_proxy(machine, **shared_variables, state_dir="third")
-    third.wait_for("the proxy of redis_url cannot listen at 127.0.0.1")
+    third = machine.start("-c", PRINT_URL_PROGRAM, **shared_variables, state_dir="third")
+    third.wait_for("BadArgumentError: another program has the port of redis_url's proxy")
 
     assert "proxy: is not ready" in second.printed
+
+
+def test_no_url_leads_to_another_program_until_it_has_left_the_port(machine):
+    program = """
+import socket
+port = int(os.environ["MULTIPAXOS_PEERS"].rpartition(":")[2]) + 200
+with socket.create_server(("127.0.0.1", port)):
+    try:
+        print(redis_url(join()), "is the URL")
+    except BadArgumentError as error:
+        print("refused:", error)
+print(redis_url(join()), "is the URL"); signal.pause()
+"""
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
+
+    process.wait_for("is the URL")
+
+    assert "refused: another program has the port" in process.printed
+    assert redis_command(re.search(r"redis://\S+", process.printed)[0], "PING") is True
+
+
+def test_our_own_proxy_is_no_other_program_after_its_lock_file_was_deleted(machine):
+    peers = single_peer_list(machine)
+    _, url = start_with_proxy(machine, peers=peers, secret=SECRET)
+    (machine.folder / ".multipaxos/proxy.lock").unlink()
+
+    _, second_url = start_with_proxy(machine, peers=peers, secret=SECRET)
+
+    assert (second_url, redis_command(url, "PING")) == (url, True)
 
 
 def test_bad_arguments_are_refused(machine):

@@ -25,7 +25,7 @@ def isolate() -> IsolatedTestCluster:
             "the tests would reach real data, because the project has joined its cluster while "
             "Django was loading. Replace join() and redis_url() with multipaxos.django.store and "
             "its cache, sessions and broker, and read or write only inside functions. If the "
-            "settings must call join(), run the tests with: pytest --multipaxos-isolate"
+            "settings must call join(), run the tests with pytest, whose plugin isolates it"
         )
     return private_cluster()
 

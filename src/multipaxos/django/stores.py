@@ -13,7 +13,7 @@ from multipaxos.django.outage import OutageDetector
 from multipaxos.joining.api import join, start_proxy, supervisor_of
 from multipaxos.joining.clients import LazyStore, await_lone_server, open_database, why_unanswered
 from multipaxos.joining.local_ports import await_free_ports
-from multipaxos.joining.settings import JoinSettings, is_isolated, read_settings
+from multipaxos.joining.settings import JoinSettings, read_settings
 from multipaxos.system.fork_safe_log import log
 
 TIMEOUT_SECONDS = 5.0
@@ -84,8 +84,8 @@ class _ProjectStore(AppStore):
             message = str(error).replace("pass peers, or ", "")
             raise ImproperlyConfigured(f"multipaxos cannot join its cluster: {message}") from None
         self._settings = settings
-        if self._awaits_server or is_isolated():
-            # Otherwise the first call of a test, or of a command on a laptop, could time out.
+        if self._awaits_server:
+            # Otherwise the first call of a command on a laptop could time out.
             await_lone_server(joined)
         return joined
 

@@ -21,5 +21,5 @@ Reading order:
    our Redis proxy running in a second background process, ``proxy``. ``databases`` has a thread for
    each database in use. Over a ``proxy_connection``, the thread does a cache's ``eviction``, or
    keeps the ``claims`` that protect other data from eviction.
-8. ``isolated_cluster``: the private cluster of a test run.
+8. ``isolated_cluster``: the private cluster of a test run. ``ports`` chooses its ports.
 """

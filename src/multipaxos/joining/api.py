@@ -1,7 +1,7 @@
 """The public functions ``join``, ``join_async`` and ``redis_url``."""
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
 from multipaxos.client.deferred_value import DeferredValue
-from multipaxos.client.errors import BadArgumentError
+from multipaxos.client.errors import BadArgumentError, ClientError
 from multipaxos.client.servers import check_timeout
 from multipaxos.client.sessions.master_route import MasterRoute
 from multipaxos.client.sessions.pool import SessionPool
@@ -18,9 +18,10 @@ from multipaxos.client.transport.blocking_backend import BlockingBackend
 from multipaxos.client.transport.tls import TlsConnector
 from multipaxos.client.value import Value
 from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.certificates import derive_ca
 from multipaxos.joining.generated_files import client_credentials, proxy_passwords
 from multipaxos.joining.python_environment import check_uwsgi, is_frozen
-from multipaxos.joining.settings import JoinSettings, StringOrList, read_settings
+from multipaxos.joining.settings import JoinSettings, StringOrList, is_isolated, read_settings
 from multipaxos.joining.supervisor import Supervisor
 from multipaxos.joining.tls import SharedSecretTlsConnector, build_server_list
 
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 S = TypeVar("S", bound=BaseValue)
 
 LAST_DATABASE = 15
+ISOLATED_TIMEOUT_SECONDS = 60.0
+"""How long a test waits for its private cluster. The servers of many tests may start at once."""
 
 supervisors: dict[Path, Supervisor] = {}
 """
@@ -41,6 +44,10 @@ _reserved_databases: dict[int, str] = {}
 """The part of ``multipaxos.django`` that occupies each database."""
 _databases_given_out: set[int] = set()
 """The databases of all calls of ``redis_url``. Django's settings run before its apps load."""
+
+# cryptography keeps the class datetime of its first use. If that were a join in a test with frozen
+# time, it would keep freezegun's class, and refuse real dates.
+derive_ca("first use", bytes(32))
 
 
 def join(
@@ -76,6 +83,8 @@ def join(
     These six arguments can also come from the variables MULTIPAXOS_PEERS, MULTIPAXOS_ME,
     MULTIPAXOS_SECRET, MULTIPAXOS_STATE_DIR, MULTIPAXOS_METRICS and MULTIPAXOS_SETTINGS. Raises
     BadArgumentError.
+
+    Under pytest, it ignores all six, and joins a private cluster that is emptied before each test.
     """
     seconds = check_timeout(timeout_seconds)
     load_settings = partial(
@@ -125,7 +134,8 @@ def redis_url(
     deleted from it, with or without a timeout. Without *cache_mib*, this process claims the
     database, and no process evicts from it until about ten minutes after this one has ended.
 
-    Raises BadArgumentError, also if an earlier call gave this database another *cache_mib*.
+    Raises BadArgumentError, also if another program has the proxy's port, or if an earlier call
+    gave this database another *cache_mib*.
     """
     supervisor = supervisor_of(store)
     if type(database) is not int or not 1 <= database <= LAST_DATABASE:
@@ -187,15 +197,25 @@ def _join(
         settings = load_settings()
         pool = _build_pool(make_backend, settings)
         directory = settings.directory.resolve()
-        supervisor = supervisors.get(directory)
-        if supervisor is None:
+        is_first_call = directory not in supervisors
+        if is_first_call:
             # If two threads get here at once, setdefault gives both the same supervisor.
-            supervisor = supervisors.setdefault(directory, Supervisor(settings))
+            supervisors.setdefault(directory, Supervisor(settings))
+        supervisor = supervisors[directory]
         supervisor.register_pool(settings, pool)
+    if is_first_call and is_isolated():
+        _await_private_server(settings)
     pool.servers.explain_outage = supervisor.explain_outage
     store = store_type(pool, timeout_seconds=seconds)
     store._make_pool = partial(_build_pool, make_backend, settings)  # noqa: SLF001 - only join sets it
     return store
+
+
+def _await_private_server(settings: JoinSettings) -> None:
+    """Wait for a test run's server, or the test's first call could time out on a busy machine."""
+    pool = _build_pool(lambda tls: BlockingBackend(tls.open_socket), settings)
+    with Value(pool, timeout_seconds=ISOLATED_TIMEOUT_SECONDS) as store, suppress(ClientError):
+        store.exists("")
 
 
 def _build_pool(

@@ -18,12 +18,16 @@ import os
 import socket
 import sys
 import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from threading import Thread
 from typing import Any
 
 from multipaxos.joining.directory import (
     FIRST_IN_USE_BYTE,
+    LINGER_SECONDS,
     PROXY_LOCK_FILE,
     SERVER_LOCK_BYTE,
     ByteLocks,
@@ -38,8 +42,6 @@ from multipaxos.system.native import native
 LAUNCH_CONFIG_VARIABLE = "MULTIPAXOS_JOINED"
 """Holds the settings as JSON. Other users could read the secrets in a command line."""
 POLL_SECONDS = 0.5
-LINGER_SECONDS = 5.0
-"""How long the server keeps running while unused, so that it survives an application reload."""
 PORT_WAIT_SECONDS = 2.0
 """How long to wait for an old proxy, whose directory was deleted, to release the port."""
 LOCK_ATTEMPTS = 10
@@ -100,7 +102,8 @@ def _run_proxy(directory: Path, launch_config: dict[str, Any]) -> int:
     if listener is None:
         return 0
     in_use_byte = FIRST_IN_USE_BYTE + launch_config["fingerprint"]
-    Thread(target=_stop_when_unused, args=(locks, in_use_byte), daemon=True).start()
+    keep_lock = partial(_lock_again_if_deleted, locks)
+    Thread(target=_stop_when_unused, args=(locks, in_use_byte, keep_lock), daemon=True).start()
     from multipaxos.joining.proxy import serve  # noqa: PLC0415 - only the lock holder needs it
 
     return serve(directory, launch_config, listener, lambda: _is_used(locks, in_use_byte))
@@ -123,12 +126,22 @@ def _listen_and_lock(locks: ByteLocks, host: str, port: int) -> socket.socket | 
     return None
 
 
-def _stop_when_unused(locks: ByteLocks, in_use_byte: int) -> None:
+def _lock_again_if_deleted(locks: ByteLocks) -> None:
+    """Without its lock, a proxy would look like another program that has taken the port."""
+    with suppress(OSError):
+        locks.open()
+        locks.try_lock(SERVER_LOCK_BYTE)
+
+
+def _stop_when_unused(
+    locks: ByteLocks, in_use_byte: int, while_used: Callable[[], None] = lambda: None
+) -> None:
     used_at = boot_seconds()
     while boot_seconds() < used_at + LINGER_SECONDS:
         time.sleep(POLL_SECONDS)
         if _is_used(locks, in_use_byte):
             used_at = boot_seconds()
+            while_used()
         elif os.fstat(locks.descriptor).st_nlink == 0:
             break  # The directory was deleted, so no process can come back to it.
     native.terminate_self()

@@ -16,9 +16,8 @@ from multipaxos.client.errors import ClientError
 from multipaxos.client.sessions.request_state import FINAL_UNKNOWN_CODES, RETRYABLE_CODES
 from multipaxos.client.transport.backend import run_blocking
 from multipaxos.client.value import Value
-from multipaxos.joining import isolated_cluster
 from multipaxos.joining import settings as join_settings
-from multipaxos.joining.api import supervisor_of
+from multipaxos.joining.api import ISOLATED_TIMEOUT_SECONDS, supervisor_of
 from multipaxos.joining.settings import is_isolated
 from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
 from multipaxos.machines.state_machine import Command
@@ -45,7 +44,7 @@ class LazyStore(DeferredValue):
         """How long a call waits. A test waits longer, because many servers may start at once."""
         # Callers compute their deadlines from this, and joining must not use up that time.
         self.open()
-        return isolated_cluster.TIMEOUT_SECONDS if is_isolated() else self._timeout_seconds
+        return ISOLATED_TIMEOUT_SECONDS if is_isolated() else self._timeout_seconds
 
     @timeout_seconds.setter
     def timeout_seconds(self, seconds: float) -> None:
@@ -53,13 +52,13 @@ class LazyStore(DeferredValue):
 
     @override
     def open(self) -> Value:
-        if opened := self._stores.get(join_settings.isolated_port_and_directory):
+        if opened := self._stores.get(join_settings.isolated_directory):
             return opened
         with _open_locks.setdefault(os.getpid(), threading.RLock()):
-            if join_settings.isolated_port_and_directory not in self._stores:
+            if join_settings.isolated_directory not in self._stores:
                 opened = self._open_store()  # This may give a test run its private cluster.
-                self._stores[join_settings.isolated_port_and_directory] = opened
-            return self._stores[join_settings.isolated_port_and_directory]
+                self._stores[join_settings.isolated_directory] = opened
+            return self._stores[join_settings.isolated_directory]
 
 
 def await_lone_server(store: Value) -> None:

@@ -24,7 +24,7 @@ On Linux, ``join`` writes nothing elsewhere. A client's directory need not be wr
 ``redis_url``.
 
 On Windows, the directory cannot be deleted until its server has ended, about five seconds after the
-program. So ``--multipaxos-isolate`` leaves a temporary folder behind, without any data.
+program. So a run of tests leaves a temporary folder behind, without any data.
 """
 
 import json
@@ -46,6 +46,8 @@ FIRST_IN_USE_BYTE = 2
 """A process that needs a server takes a shared lock at this offset plus its settings' hash."""
 FINGERPRINT_BYTES = 7
 """The size of the settings' hash (fingerprint). As a file offset, it must be well below 2**63."""
+LINGER_SECONDS = 5.0
+"""How long the server keeps running while unused, so that it survives an application reload."""
 
 DEFAULT_LOCAL_DIRECTORY = ".multipaxos"
 CONFIG_FILE = "cluster.toml"

@@ -1,19 +1,15 @@
 """Tells a project on a laptop that another project's server, or another program, has its ports."""
 
-import errno
-import socket
 import time
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.api import supervisors
-from multipaxos.joining.background import LINGER_SECONDS
 from multipaxos.joining.directory import ByteLocks
 from multipaxos.joining.peer_list import PEER_PORT_OFFSET, Entry
+from multipaxos.joining.ports import RELEASE_SECONDS, is_port_taken
 from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, JoinSettings, is_isolated
 from multipaxos.system.clock import boot_seconds
 
-WAIT_SECONDS = LINGER_SECONDS + 2
-"""The server of a project that has just ended keeps its ports for a while."""
 POLL_SECONDS = 0.2
 
 
@@ -34,7 +30,7 @@ def await_free_ports(settings: JoinSettings) -> None:
     except OSError:
         return  # The supervisor reports that.
     (entry,) = settings.entries
-    deadline = boot_seconds() + WAIT_SECONDS
+    deadline = boot_seconds() + RELEASE_SECONDS
     while not locks.has_server() and (port := _taken_port(entry)):
         if boot_seconds() >= deadline:
             raise ConfigError(_advice(settings, entry, port))
@@ -42,13 +38,8 @@ def await_free_ports(settings: JoinSettings) -> None:
 
 
 def _taken_port(entry: Entry) -> int | None:
-    for port in (entry.port, entry.port + PEER_PORT_OFFSET):
-        try:
-            socket.create_server((entry.host, port)).close()
-        except OSError as error:
-            if error.errno == errno.EADDRINUSE:
-                return port
-    return None
+    ports = (entry.port, entry.port + PEER_PORT_OFFSET)
+    return next((port for port in ports if is_port_taken(entry.host, port)), None)
 
 
 def _advice(settings: JoinSettings, entry: Entry, taken_port: int) -> str:

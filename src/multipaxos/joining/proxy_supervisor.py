@@ -7,12 +7,16 @@ After a reload with other settings or secrets, the old proxy serves until it end
 closed for a moment.
 """
 
+import os
 import time
 from math import inf
 from pathlib import Path
 
+from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.directory import PROXY_LOCK_FILE, ByteLocks
 from multipaxos.joining.launch import launch_proxy
+from multipaxos.joining.peer_list import PROXY_PORT_OFFSET
+from multipaxos.joining.ports import RELEASE_SECONDS, is_port_taken
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
@@ -41,7 +45,12 @@ class ProxySupervisor:
         self._last_logged_error = ""
 
     def start(self, settings: JoinSettings) -> None:
-        """Enable the proxy, and wait until it has opened its port or has failed."""
+        """
+        Enable the proxy, and wait until it has opened its port or has failed.
+
+        Raises ConfigError if another program has the port.
+        """
+        self._await_port(settings)
         self._next_launch_at = -inf
         self._launch_if_missing(settings)
         deadline = boot_seconds() + START_TIMEOUT_SECONDS
@@ -59,6 +68,28 @@ class ProxySupervisor:
         self._is_enabled = False
         self._locks.mark_in_use(None)
         return not self._has_child()
+
+    def _await_port(self, settings: JoinSettings) -> None:
+        """Wait until the port is free or our proxy has it. Clients send their password there."""
+        address = settings.proxy_address
+        deadline = boot_seconds() + RELEASE_SECONDS
+        while not self._is_running(settings) and is_port_taken(*address.endpoint):
+            if boot_seconds() >= deadline:
+                raise ConfigError(
+                    f"another program has the port of redis_url's proxy, {address}. Stop it, or "
+                    f"change this replica's port: the proxy uses that port plus "
+                    f"{PROXY_PORT_OFFSET}. If it is the proxy of another replica on this host, "
+                    "give both the same directory, or give each a port of its own in me"
+                )
+            time.sleep(POLL_SECONDS)
+
+    def _is_running(self, settings: JoinSettings) -> bool:
+        try:
+            self._locks.open()
+        except OSError:
+            # As for root in another user's directory. The proxy is then that user's to start.
+            return os.path.lexists(settings.directory / PROXY_LOCK_FILE)
+        return self._locks.has_server()
 
     def _has_child(self) -> bool:
         pid = self._child_pid

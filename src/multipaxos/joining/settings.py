@@ -3,6 +3,7 @@
 import os
 import re
 import secrets
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -14,6 +15,7 @@ from typing import Any, Self, TypeAlias, TypeVar
 from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, two_voters_warning
 from multipaxos.configuration.config import SERVERS_MAX, Config
+from multipaxos.configuration.paths import checked_path
 from multipaxos.configuration.validation import config_problems
 from multipaxos.errors import as_sentence
 from multipaxos.joining.directory import DEFAULT_LOCAL_DIRECTORY, FINGERPRINT_BYTES
@@ -24,10 +26,10 @@ from multipaxos.joining.peer_list import (
     entries_matching_hostname,
     parse_entry,
 )
+from multipaxos.joining.ports import load_or_reserve_port
 from multipaxos.joining.python_environment import is_frozen
 from multipaxos.joining.tuning import read_tuning
 from multipaxos.system.files import atomic_file
-from multipaxos.text_file import user_path
 
 T = TypeVar("T")
 
@@ -48,13 +50,21 @@ ENVIRONMENT_VARIABLES = {
 }
 DISABLE_SERVER_VARIABLE = "MULTIPAXOS_STOPPED"
 ISOLATED_VARIABLE = "MULTIPAXOS_ISOLATED"
-"""Holds the port and the directory of a test run's private cluster, with a space between them."""
+"""Holds the directory of a test run's private cluster. It is created by the first ``join``."""
 
 _UNEXPANDED = re.compile(r"""(^|[/\\])['"“]|"$|\$[{(A-Z_]|\B\$[a-z]|%[A-Za-z_]\w{2,}%""")
 """Matches quotes, and the variables of shells, Kubernetes and Windows."""
+_PLACEHOLDER = re.compile(r"""(['"]?)(\$\(.*\)|\$\{.*\})\1""", re.DOTALL)
+"""Matches ``$(...)`` and ``${...}``, also in the quotes that Docker's env files pass on."""
 
-isolated_port_and_directory = os.environ.get(ISOLATED_VARIABLE, "")
-"""The value of ISOLATED_VARIABLE. This copy survives a test that clears the environment."""
+
+def pytest_directory() -> str:
+    """Return the directory that our pytest plugin has chosen in this process; empty if none."""
+    return getattr(sys.modules.get("pytest_multipaxos"), "isolated_directory", "")
+
+
+isolated_directory = pytest_directory() or os.environ.get(ISOLATED_VARIABLE, "")
+"""The value of ISOLATED_VARIABLE, even if a test clears the environment."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -125,8 +135,8 @@ def read_settings(
     settings: Mapping[str, float | str] | None = None,
 ) -> JoinSettings:
     """Return the settings for these arguments of ``join``, or raise ConfigError or OSError."""
-    if isolated_port_and_directory:
-        return _isolated_settings(*isolated_port_and_directory.split(" ", 1))
+    if isolated_directory:
+        return _isolated_settings(Path(isolated_directory))
     entries = _argument_or_variable("peers", peers, _read_entries)
     if entries is None:
         # With a default, a forgotten variable would give each replica a cluster of its own.
@@ -192,15 +202,15 @@ def _installed_release() -> str:
 
 def is_isolated() -> bool:
     """Return whether this process belongs to a test run that has a private cluster."""
-    return bool(isolated_port_and_directory)
+    return bool(isolated_directory)
 
 
-def _isolated_settings(port: str, directory: str) -> JoinSettings:
+def _isolated_settings(directory: Path) -> JoinSettings:
     """Return a test run's settings. Arguments and variables could point to a production cluster."""
-    local_entry = Entry("127.0.0.1", int(port))
-    path = Path(directory)
+    secret_values = _load_or_create_secret(directory)  # This creates the directory.
+    local_entry = Entry("127.0.0.1", load_or_reserve_port(directory))
     return JoinSettings(
-        entries=(local_entry,), me=local_entry, secrets=_load_or_create_secret(path), directory=path
+        entries=(local_entry,), me=local_entry, secrets=secret_values, directory=directory
     )
 
 
@@ -273,6 +283,13 @@ def _check_metrics_port(port: int, candidates: Sequence[Entry]) -> None:
 
 def _read_secrets(value: object, source_name: str) -> tuple[str, ...]:
     unique_secrets = tuple(dict.fromkeys(_split(value, source_name)))
+    # Beside a real secret it is accepted, so that a running cluster can change to the real one.
+    if unique_secrets and all(map(_PLACEHOLDER.fullmatch, unique_secrets)):
+        raise ConfigError(
+            f"{source_name} is the text of a command or a variable, which nothing has expanded. "
+            f"Write the secret itself; {GENERATE_SECRET_HINT}. If a cluster already runs with this "
+            "text, change its secret in three deployments: TEXT,NEW then NEW,TEXT then NEW"
+        )
     # Anybody who can connect can test guesses offline, so a password will not do.
     if not unique_secrets or min(map(len, unique_secrets)) < SECRET_LENGTH_MIN:
         raise ConfigError(
@@ -285,7 +302,8 @@ def _read_secrets(value: object, source_name: str) -> tuple[str, ...]:
 def _read_directory(value: object, source_name: str) -> Path:
     if not (isinstance(value, str | os.PathLike) and os.fspath(value)):
         raise ConfigError(f"{source_name} must be the path of a directory, not {value!r}")
-    return Path(os.path.abspath(user_path(os.fspath(value))))  # noqa: PTH100 - symlinks may change
+    path = checked_path(os.fspath(value), source_name)
+    return Path(os.path.abspath(path))  # noqa: PTH100 - symlinks may change
 
 
 def _loopback_defaults(

@@ -65,12 +65,27 @@ def test_each_test_begins_with_only_the_data_of_its_class(project, command, star
     assert not [*temporary.glob("multipaxos-*/*.lock")]
 
 
-@pytest.mark.parametrize("command", [MANAGE, PYTEST])
+JOIN_SETTING = "import multipaxos; multipaxos.join()"
+BROKER_SETTING = "CELERY_BROKER_URL = 'redis+socket:///none'"
+
+
+def test_settings_that_join_share_the_private_cluster_of_pytest(project):
+    project.configure(f"{JOIN_SETTING}.set('early', 'write')")
+    project.append("test_hall.py", MORE_TESTS)
+
+    tests = project.start(PYTEST, peers=project.peers, START_METHOD="fork")
+
+    assert "6 passed" in tests.finish()
+    assert not (project.machine.folder / ".multipaxos").exists()
+
+
 @pytest.mark.parametrize(
-    "setting, cure",
+    "command, setting, cure",
     [
-        ("import multipaxos; multipaxos.join()", "Replace join()"),
-        ("CELERY_BROKER_URL = 'redis+socket:///none'", "remove the setting CELERY_BROKER_URL"),
+        (MANAGE, JOIN_SETTING, "Replace join()"),
+        (f"{PYTEST} -o multipaxos_isolate=false", JOIN_SETTING, "Replace join()"),
+        (MANAGE, BROKER_SETTING, "remove the setting CELERY_BROKER_URL"),
+        (PYTEST, BROKER_SETTING, "remove the setting CELERY_BROKER_URL"),
     ],
 )
 def test_tests_that_could_reach_real_data_do_not_start(project, command, setting, cure):
