@@ -55,7 +55,7 @@ def pytest_configure(config: pytest.Config) -> None:
     for number in (signal.SIGQUIT, signal.SIGTERM, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
         signal.signal(number, signal.SIG_DFL)
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    for name in ("CONFIG", "PEERS", "ME", "SECRET", "STATE_DIR", "STOPPED"):
+    for name in ("CONFIG", "PEERS", "ME", "SECRET", "STATE_DIR", "STOPPED", "TRUSTED_NETWORK"):
         os.environ.pop(f"MULTIPAXOS_{name}", None)  # They may name a cluster with real data.
     # Clients record there that a cluster was re-created, from a backup or after quorum loss.
     os.environ["XDG_STATE_HOME"] = tempfile.mkdtemp()

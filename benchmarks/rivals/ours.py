@@ -20,6 +20,9 @@ from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
 from multipaxos.instruments.cli.server_harness import PROGRAM
 
+DISTANT_OPTIONS = ("--listen=0.0.0.0", "--trusted-network")
+"""Distant servers run in a network namespace of their own."""
+
 
 class MultipaxosSystem(System):
     """multipaxos."""
@@ -46,7 +49,7 @@ class MultipaxosSystem(System):
             directory,
             3,
             machine_kind="dictionary",
-            options=[*options, *(["--listen", "0.0.0.0"] if is_distant else [])],  # noqa: S104 - isolated
+            options=[*options, *(DISTANT_OPTIONS if is_distant else [])],
             key_file=key_file,
             peer_host=FAR if is_distant else LOOPBACK,
             program=program,

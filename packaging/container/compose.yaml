@@ -1,5 +1,6 @@
 # Three servers on one machine, to try them in containers. At the root of the checkout:
 #   docker compose --file packaging/container/compose.yaml up --build --wait
+# They have no login and no cluster key, so their ports are published on loopback only.
 
 name: multipaxos
 
@@ -17,7 +18,7 @@ x-server: &server
 services:
   a:
     <<: *server
-    command: server A --config /etc/multipaxos/cluster.toml --state-dir /var/lib/multipaxos --listen 0.0.0.0 --elect-master --quiet
+    command: server A --config /etc/multipaxos/cluster.toml --state-dir /var/lib/multipaxos --listen 0.0.0.0 --elect-master --trusted-network
     healthcheck: &healthcheck
       test: [CMD, multipaxos, status, A, --config, /etc/multipaxos/cluster.toml]
       interval: 30s
@@ -27,7 +28,7 @@ services:
     ports: ["127.0.0.1:7001:7001"]
   b:
     <<: *server
-    command: server B --config /etc/multipaxos/cluster.toml --state-dir /var/lib/multipaxos --listen 0.0.0.0 --elect-master --quiet
+    command: server B --config /etc/multipaxos/cluster.toml --state-dir /var/lib/multipaxos --listen 0.0.0.0 --elect-master --trusted-network
     healthcheck:
       <<: *healthcheck
       test: [CMD, multipaxos, status, B, --config, /etc/multipaxos/cluster.toml]
@@ -35,7 +36,7 @@ services:
     ports: ["127.0.0.1:7002:7001"]
   c:
     <<: *server
-    command: server C --config /etc/multipaxos/cluster.toml --state-dir /var/lib/multipaxos --listen 0.0.0.0 --elect-master --quiet
+    command: server C --config /etc/multipaxos/cluster.toml --state-dir /var/lib/multipaxos --listen 0.0.0.0 --elect-master --trusted-network
     healthcheck:
       <<: *healthcheck
       test: [CMD, multipaxos, status, C, --config, /etc/multipaxos/cluster.toml]

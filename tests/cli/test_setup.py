@@ -14,10 +14,11 @@ from tests.docs.documents import blocks_in
 
 from multipaxos.cli import main, members
 from multipaxos.cli.deployment import file_contents
-from multipaxos.configuration.config import load_config
+from multipaxos.configuration.config import Config, built_in_config, load_config
 from multipaxos.configuration.former_servers import read_former_servers
 from multipaxos.configuration.password_hash import hash_password, verify_password
 from multipaxos.configuration.users import read_users
+from multipaxos.instruments.cli.server_harness import write_config
 from multipaxos.runtime.options import ServerOptions
 
 THREE_HOSTS = "A=10.0.0.1 B=10.0.0.2,b.example.org C=10.0.0.3"
@@ -310,7 +311,19 @@ def test_a_server_needs_only_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
     assert overridden.transport == "auto"
     assert overridden.directory == Path("here")
     assert overridden.is_quiet is False
-    assert (other.is_master, other.is_quiet, other.transport) == (False, False, "auto")
+    assert (other.is_master, other.is_quiet, other.transport) == (False, True, "auto")
+
+
+def test_only_the_built_in_cluster_prints_its_traffic_unasked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    write_config(Path("five.toml"), built_in_config(5))  # As "cluster --servers 5" does.
+    write_config(Path("own.toml"), Config(cluster="own", servers=built_in_config().servers))
+    lines = ["", "--config five.toml", "--config own.toml", "--quiet"]
+
+    options = [server_options_for(f"server A --state-dir . {line}", monkeypatch) for line in lines]
+
+    assert [each.is_quiet for each in options] == [False, False, True, True]
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,8 @@ NESTING_DEPTH = 20_000
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    with running_cluster(tmp_path_factory.mktemp("abuse"), master=False) as cluster:
+    directory = tmp_path_factory.mktemp("abuse")
+    with running_cluster(directory, master=False, options=["--verbose"]) as cluster:
         cluster.propose("A", "first")
         yield cluster
 

@@ -17,6 +17,7 @@ from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, UIDS, WAIT_SECONDS_MAX
 
 from multipaxos.client import Chosen, Client, ClientError
 from multipaxos.configuration.config import Config
+from multipaxos.configuration.server_defaults import ServerDefaults
 from multipaxos.instruments.cli.server_harness import loopback_servers, wait_until, write_config
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
@@ -32,7 +33,9 @@ def running_with_stdout(
     stdout: int, directory: Path, *command: str, uids: Sequence[str] = ("A",)
 ) -> Iterator[tuple[subprocess.Popen[str], Client]]:
     """Run *command* for a cluster of the servers *uids*, and yield its process and a client."""
-    config = Config(cluster="live", servers=loopback_servers(uids))
+    config = Config(
+        cluster="live", servers=loopback_servers(uids), options=ServerDefaults(quiet=False)
+    )
     write_config(directory / "cluster.toml", config, SHORT_TIMEOUT_SETTINGS)
     options = ["--config", str(directory / "cluster.toml"), "--data", str(directory / "state")]
     process = subprocess.Popen(

@@ -80,7 +80,7 @@ def test_server_without_its_state_rejoins(tmp_path: Path, storage: str) -> None:
         assert cluster.processes["C"].terminate() == 0
         for path in cluster.state_directory.glob("C.*"):
             path.unlink()
-        cluster.start("C")
+        cluster.start("C", options=["--verbose"])
 
         cluster.wait_for_status("C", lambda status: status.get("phase") == "serving")
 
@@ -232,7 +232,7 @@ def test_the_trace_file_gets_the_events_under_quiet(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, master=False)
     trace = tmp_path / "shared.trace"
     try:
-        cluster.start(*UIDS, options=["--quiet", "--trace", str(trace)])
+        cluster.start(*UIDS, options=["--quiet", "--verbose", "--trace", str(trace)])
         link = cluster.propose("A", "traced").link
         # A "resolved" event says that a value was chosen; "instance" is the link's number.
         resolved = f'"kind": "resolved", "instance": {link},'
@@ -260,7 +260,7 @@ def test_the_trace_records_start_stop_and_client_outcomes(tmp_path: Path) -> Non
     path = tmp_path / "A.trace"
     try:
         for _ in range(2):
-            cluster.start("A", options=["--trace", str(path)])
+            cluster.start("A", options=["--verbose", "--trace", str(path)])
             server_config = cluster.config.servers["A"]
             with socket.socket(type=socket.SOCK_DGRAM) as unknown_peer:
                 unknown_peer.sendto(
@@ -294,3 +294,33 @@ def test_the_trace_records_start_stop_and_client_outcomes(tmp_path: Path) -> Non
     assert {"datagram refused", "called", "returned"} <= {event.kind for event in middle}
     (returned,) = (event.fields for event in middle if event.kind == "returned")
     assert (returned["operation"], returned["status"]) == ("get", "unknown")
+
+
+@pytest.mark.parametrize(
+    "options, table, shows_value",
+    [
+        ([], "", False),
+        (["--log-format=json"], "", False),
+        (["--verbose"], "", True),
+        ([], "[options]\nquiet = false\n", True),
+    ],
+)
+def test_a_configured_server_prints_a_value_only_if_asked(
+    tmp_path: Path, options: list[str], table: str, shows_value: bool
+) -> None:
+    """The second start shows the banner of a server that has a value."""
+    cluster = LiveCluster(tmp_path, master=False)
+    cluster.config = Config(cluster="live", servers=loopback_servers("A"))
+    write_config(cluster.config_path, cluster.config, SHORT_TIMEOUT_SETTINGS)
+    cluster.config_path.write_text(cluster.config_path.read_text() + table)
+    try:
+        for value in ("hunter2", "another"):
+            process = cluster.spawn("A", [*cluster.options, *options])
+            cluster.wait_until_serving("A")
+            cluster.propose("A", value)
+            process.terminate()
+    finally:
+        cluster.close()
+
+    has_shown = [bool(process.lines_with("hunter2")) for process in cluster.all_processes]
+    assert has_shown == [shows_value] * 2

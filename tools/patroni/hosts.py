@@ -248,7 +248,12 @@ def _settings(addresses: Mapping[str, str], directory: Path, programs: Path) -> 
         name: {
             "scope": "main",
             "name": name,
-            "multipaxos": {"data_dir": "multipaxos", "servers": servers, "password": password},
+            "multipaxos": {
+                "data_dir": "multipaxos",
+                "servers": servers,
+                "password": password,
+                "options": {"trusted_network": True},  # It is loopback, or a namespace of ours.
+            },
             "restapi": {
                 **listening(name),
                 "authentication": {"username": "patroni", "password": password},

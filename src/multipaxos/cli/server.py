@@ -46,6 +46,12 @@ from multipaxos.configuration.server_defaults import LOG_FORMATS, ServerDefaults
     type=listen_ip_address,
     help="Listen at this address of the machine, 0.0.0.0 for all, instead of the configured one.",
 )
+@click.option(
+    "--trusted-network",
+    is_flag=True,
+    help="Serve other hosts even without a login or a cluster key. Anybody who can reach the "
+    "server can then read and change everything. MULTIPAXOS_TRUSTED_NETWORK=1 does the same.",
+)
 @option(
     "--log-format",
     type=click.Choice(LOG_FORMATS),
@@ -101,9 +107,12 @@ def server(
     """
     Run SERVER, such as A, until Ctrl+C.
 
-    Prints the messages it sends and receives, except routine ones, and each value that it finds to
-    be chosen. It prints "ready" when it listens. Exit code 2: it could not start. Exit code 1: it
-    had to stop. Under systemd, exit code 5 means that a restart will not help.
+    Without a configuration, it prints its traffic: the messages that it sends and receives, except
+    routine ones, and each value that it finds to be chosen. With a configuration, it prints only
+    its log, unless you pass --verbose.
+
+    It prints "ready" when it listens. Exit code 2: it could not start. Exit code 1: it had to stop.
+    Under systemd, exit code 5 means that a restart will not help.
 
     The table [options] of the configuration can replace the options that a service needs.
     """

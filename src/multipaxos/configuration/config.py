@@ -151,7 +151,8 @@ def built_in_config(
     """
     Return a cluster of *servers* on this machine: A, B, C ... on loopback.
 
-    Their ports count up from *peer_port* and *client_port*.
+    Their ports count up from *peer_port* and *client_port*. The cluster is for learning, so its
+    servers print their traffic.
     """
     if not 1 <= servers <= SERVERS_MAX:
         raise ConfigError(f"a cluster has 1 to {SERVERS_MAX} servers, not {servers}")
@@ -166,6 +167,7 @@ def built_in_config(
             for index, uid in enumerate("ABCDEFGHI"[:servers])
         },
         settings=settings or Settings(),
+        options=ServerDefaults(quiet=False),
     )
 
 

@@ -21,7 +21,9 @@ class ServerDefaults:
     state_dir: Path | None = None
     state_machine: str | None = None
     elect_master: bool = False
-    quiet: bool = False
+    quiet: bool = True
+    """The traffic shows stored values, so a server prints it only if it is asked to."""
+    trusted_network: bool = False
     log_format: str | None = None
     transport: str | None = None
     listen: str | None = None
@@ -45,7 +47,10 @@ def read_defaults(document: Mapping[str, object], directory: Path) -> ServerDefa
         state_dir=read_path(table, "options.state_dir", directory, example="/var/lib/multipaxos"),
         state_machine=read_string("state_machine"),
         elect_master=read_boolean(table.get("elect_master", False), "options.elect_master"),
-        quiet=read_boolean(table.get("quiet", False), "options.quiet"),
+        quiet=read_boolean(table.get("quiet", True), "options.quiet"),
+        trusted_network=read_boolean(
+            table.get("trusted_network", False), "options.trusted_network"
+        ),
         log_format=read_string("log_format", *LOG_FORMATS),
         transport=read_string("transport", *TRANSPORTS),
         listen=_numeric_address(read_string("listen")),

@@ -29,8 +29,10 @@ The environment variable that overrides the configuration key ``hold_version``.
 That key keeps a cluster at its current version of the state machine, so that servers can still be
 downgraded. The variable exists because releases up to 0.4.0 reject a configuration with that key.
 """
+TRUSTED_NETWORK_VARIABLE = "MULTIPAXOS_TRUSTED_NETWORK"
+"""Does the same as the option ``trusted_network``, which releases up to 0.14.0 reject."""
 BOOLEAN_VALUES = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
-"""The valid values of HOLD_VERSION_VARIABLE."""
+"""The valid values of these variables."""
 
 WILDCARD_ADDRESSES = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - only if the user asks for it
 """The wildcard address of each version of IP."""
@@ -66,10 +68,12 @@ class ServerOptions:
     """
     A host to listen on, such as 0.0.0.0. It replaces the configured host; the ports stay the same.
     """
+    trusted_network: bool = False
+    """Whether ``--trusted-network`` was given. See :attr:`trusts_network`."""
     log_format: str = "text"
     """Either "text" or "json"."""
     is_quiet: bool = False
-    """Whether to print no protocol events."""
+    """Whether to print no protocol events, and no stored value."""
     is_brief: bool = False
     """Whether the start-up banner omits the strategies."""
     is_verbose: bool = False
@@ -161,10 +165,19 @@ class ServerOptions:
         The environment variable MULTIPAXOS_HOLD_VERSION overrides the configuration. Raises
         NotStartedError if that variable has an invalid value.
         """
-        value = os.environ.get(HOLD_VERSION_VARIABLE, "").strip().lower()
-        if value and value not in BOOLEAN_VALUES:
-            raise NotStartedError(f"{HOLD_VERSION_VARIABLE} must be 1 or 0, not {value!r}")
-        return BOOLEAN_VALUES.get(value, self.config.hold_version)
+        return _boolean_variable(HOLD_VERSION_VARIABLE, default=self.config.hold_version)
+
+    @property
+    def trusts_network(self) -> bool:
+        """
+        Whether the server may serve other hosts without a login or a cluster key.
+
+        The command line overrides the variable MULTIPAXOS_TRUSTED_NETWORK, which overrides the
+        configuration. Raises NotStartedError if that variable has an invalid value.
+        """
+        return self.trusted_network or _boolean_variable(
+            TRUSTED_NETWORK_VARIABLE, default=self.config.options.trusted_network
+        )
 
     @property
     def strategies(self) -> tuple[str, ...]:
@@ -190,6 +203,13 @@ class ServerOptions:
         if self.listen == WILDCARD_ADDRESSES[4]:
             return replace(address, host=self.peer_address.host)
         return replace(address, host=self.listen)
+
+
+def _boolean_variable(name: str, *, default: bool) -> bool:
+    value = os.environ.get(name, "").strip().lower()
+    if value and value not in BOOLEAN_VALUES:
+        raise NotStartedError(f"{name} must be 1 or 0, not {value!r}")
+    return BOOLEAN_VALUES.get(value, default)
 
 
 def external_ip_versions(hosts: Iterable[str]) -> frozenset[int]:

@@ -261,7 +261,8 @@ class _Process:
             for line in lines:
                 print_line(line)
         location = f"{self.options.directory} ({self.options.storage})"
-        print_line(Text(f"  state: {location}, {status.describe_position(server.replica)}"))
+        position = status.describe_position(server.replica, shows_value=not self.options.is_quiet)
+        print_line(Text(f"  state: {location}, {position}"))
         if self.options.config.cluster_key_file is not None:
             keys = ", ".join(fingerprints_of(server.messenger.encryption.keys))
             print_line(Text(f"  cluster's keys: {keys}"))

@@ -27,7 +27,8 @@ from multipaxos.runtime.monitoring.observers import Observers, fan_out
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.operations.startup_warnings import (
     configuration_drift,
-    security_warning,
+    plaintext_password_warning,
+    refuse_unsecured_server,
     slow_map_warning,
     why_unreachable,
 )
@@ -97,7 +98,7 @@ class Server(Node):
         self._http_cleanup = ExitStack()
 
     def listen(self) -> None:
-        """Open the sockets. Raises NotStartedError if the server cannot listen on an address."""
+        """Open the sockets. Raises NotStartedError if the server cannot, or must not, use them."""
         self.messenger.listen(self.reactor, self.options.peer_address)
         self._keepalive.watch_port(self.messenger.stream_port.listener)
         port = self.port
@@ -106,6 +107,8 @@ class Server(Node):
                 port, resp.error("ERR this server takes clients with TLS only")
             )
         self._client_listener = self._listen_tcp(self.options.client_address, port)
+        # By now the addresses are known to resolve. Nothing is served before the reactor's turn.
+        refuse_unsecured_server(self.options)
         if self.metrics:
             self._serve_metrics(self.metrics)
         can_use_epoll = hasattr(select, "epoll") and self.certificate is None
@@ -117,7 +120,8 @@ class Server(Node):
         options = self.options
         if options.listen is None:
             yield from filter(None, [why_unreachable(options.config, options.uid)])
-        yield from filter(None, [security_warning(options), why_no_lua(), slow_map_warning()])
+        warnings = [plaintext_password_warning(options), why_no_lua(), slow_map_warning()]
+        yield from filter(None, warnings)
         disabled_features = options.without
         for name in REQUIRED_STRATEGIES:
             if name in disabled_features:

@@ -11,6 +11,7 @@ from multipaxos.chain.links import Chosen
 from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.client import Client, ClientError, HistoryLink
 from multipaxos.configuration.config import Config
+from multipaxos.configuration.server_defaults import ServerDefaults
 from multipaxos.instruments.cli.server_harness import LocalCluster, loopback_servers, wait_until
 
 UIDS = ("A", "B", "C")
@@ -28,7 +29,9 @@ class DemoCluster(LocalCluster):
 
     def __init__(self, directory: Path, *, colour: bool) -> None:
         """Choose ports, but start nothing yet. *colour* is for excerpts of the output."""
-        super().__init__(directory, Config(cluster="demo", servers=loopback_servers(UIDS)))
+        options = ServerDefaults(quiet=False)  # The demo shows excerpts of the traffic.
+        config = Config(cluster="demo", servers=loopback_servers(UIDS), options=options)
+        super().__init__(directory, config)
         self._colour = colour
 
     # -- processes ---------------------------------------------------------------------------------

@@ -390,12 +390,14 @@ def loopback_servers(uids: Sequence[str], *, has_metrics: bool = False) -> dict[
 def write_config(
     path: Path, config: Config, settings: Mapping[str, float | str] | None = None
 ) -> None:
-    """Write the servers and the encryption key's path of *config*, and *settings*, as TOML."""
+    """Write *settings*, and the servers, key file and option ``quiet`` of *config*, as TOML."""
     lines = [f'cluster = "{config.cluster}"']
     if config.cluster_key_file is not None:
         key_file = json.dumps(str(config.cluster_key_file), ensure_ascii=False)
         lines.append(f"cluster_key_file = {key_file}")
     lines += format_server_tables(config.servers.values()).splitlines()
+    if not config.options.quiet:
+        lines += ["", "[options]", "quiet = false"]
     if settings:
         lines += ["", "[settings]", *(f"{name} = {value}" for name, value in settings.items())]
     path.write_text("\n".join(lines) + "\n", encoding="utf-8")

@@ -300,13 +300,14 @@ def _catch_up_target(
     return max(links, default=0)
 
 
-def describe_position(replica: BaseReplicatedValue) -> str:
-    """Describe the link that the server has reached."""
+def describe_position(replica: BaseReplicatedValue, *, shows_value: bool) -> str:
+    """Describe the link that the server has reached, and with *shows_value* what it stores."""
     if replica.memoryless:
         return "no state yet"
     if replica.instance == 0:
         return "no link yet"
-    return f"link {replica.instance - 1}, {_describe_value(replica)}"
+    link = f"link {replica.instance - 1}"
+    return f"{link}, {_describe_value(replica)}" if shows_value else link
 
 
 def _describe_value(replica: BaseReplicatedValue) -> str:

@@ -1,4 +1,4 @@
-"""Warnings that a server prints at start-up about settings that may be unintended."""
+"""The checks at a server's start: it warns of doubtful settings, and refuses unsafe ones."""
 
 import sys
 from collections.abc import Iterator
@@ -9,8 +9,9 @@ from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
 from multipaxos.configuration.config import Config
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.maps import Map
-from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.options import TRUSTED_NETWORK_VARIABLE, ServerOptions
 from multipaxos.runtime.peers.resolver import look_up_listen_address
+from multipaxos.runtime.ports import NotStartedError
 
 
 def why_unreachable(config: Config, uid: str) -> str | None:
@@ -50,25 +51,44 @@ def why_unreachable(config: Config, uid: str) -> str | None:
     )
 
 
-def security_warning(options: ServerOptions) -> str | None:
-    """Describe what an attacker could do to a server with these *options*, or return None."""
+def refuse_unsecured_server(options: ServerOptions) -> None:
+    """Raise NotStartedError if other hosts could use the server without a login or a key."""
+    if options.trusts_network:
+        return
     config = options.config
     remedies = {}  # Maps each possible attack to the setting that prevents it.
     has_peers = len(config.servers) > 1
     if config.cluster_key_file is None and has_peers and _is_reachable(options.peer_address):
         remedies["pose as another server"] = "cluster_key_file"
-    if _is_reachable(options.client_address):
-        asks_for_certificates = config.tls is not None and config.tls.client_ca_file is not None
-        asks_for_passwords = config.client_password is not None or config.users_file is not None
-        if not (asks_for_passwords or asks_for_certificates):
-            remedies["read and change everything"] = "client_password_file"
-        if asks_for_passwords and config.tls is None:
-            remedies["read the password in transit"] = "[tls]"
-    if not remedies:
-        return None
-    attacks = " and ".join(remedies)
-    settings = " and ".join(remedies.values())
-    return f"anybody in its network can {attacks}: set {settings} in the configuration"
+    asks_for_certificates = config.tls is not None and config.tls.client_ca_file is not None
+    has_login = _asks_for_passwords(config) or asks_for_certificates
+    if not has_login and _is_reachable(options.client_address):
+        remedies["read and change everything"] = "client_password_file"
+    if remedies:
+        attacks = " and ".join(remedies)
+        settings = " and ".join(remedies.values())
+        raise NotStartedError(
+            f"anybody in its network could {attacks}: set {settings} in the configuration. If you "
+            "trust every host that can reach it, or if the other servers still run without that, "
+            f"set the variable {TRUSTED_NETWORK_VARIABLE}=1, or trusted_network = true under "
+            "[options]"
+        )
+
+
+def plaintext_password_warning(options: ServerOptions) -> str | None:
+    """Say what to do if clients' passwords cross an untrusted network in plain text, or None."""
+    config = options.config
+    is_plaintext = _asks_for_passwords(config) and config.tls is None
+    if is_plaintext and not options.trusts_network and _is_reachable(options.client_address):
+        return (
+            "anybody in its network can read the password in transit: set [tls] in the "
+            "configuration"
+        )
+    return None
+
+
+def _asks_for_passwords(config: Config) -> bool:
+    return config.client_password is not None or config.users_file is not None
 
 
 def slow_map_warning() -> str | None:
