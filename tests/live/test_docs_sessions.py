@@ -9,6 +9,7 @@ import sys
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -95,7 +96,7 @@ class ConsoleSession:
         self.directory = directory
         self.config = directory / "cluster.toml"
         # Use free ports, because the documented ports may be taken.
-        write_config(self.config, Config(cluster="main", servers=loopback_servers("ABC")))
+        write_config(self.config, replace(built_in_config(), servers=loopback_servers("ABC")))
         self.terminals: dict[str, Terminal] = {}
         self._uid_by_documented_pid: dict[str, str] = {}
 
