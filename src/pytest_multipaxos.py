@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from multipaxos import Value  # The client class.
+    from multipaxos import Store  # The client class.
     from multipaxos.joining.isolated_cluster import IsolatedTestCluster
     from multipaxos.joining.supervisor import Supervisor
 
@@ -152,7 +152,7 @@ def _django_reset_plugin() -> ModuleType:
 
 
 @pytest.fixture
-def multipaxos_store() -> Iterator[Value]:
+def multipaxos_store() -> Iterator[Store]:
     """Give the test a client of an empty multipaxos server of its own."""
     import multipaxos  # noqa: PLC0415 - see above
 

@@ -24,7 +24,7 @@ from typing import Any
 
 import click
 
-from multipaxos import ClientError, Value, connect
+from multipaxos import ClientError, Store, connect
 from multipaxos.cli.lock import lock as lock_command
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.server_harness import (
@@ -60,7 +60,7 @@ wait
 FORKS = multiprocessing.get_context("fork")
 
 
-def start(job_kind: str, name: str, store: Value) -> None:
+def start(job_kind: str, name: str, store: Store) -> None:
     """Try to run the job once, in this forked process. Standard error goes to NAME.said."""
     os.dup2(os.open(f"{name}.said", os.O_WRONLY | os.O_CREAT), sys.stderr.fileno())
     original_init = PeriodReservation.__init__
@@ -245,7 +245,7 @@ def run_with_faults(
     return verdicts, faults + Counter(job_faults)
 
 
-def _master(store: Value) -> Any:
+def _master(store: Store) -> Any:
     with suppress(ClientError):
         return store.status()["master"]
     return None

@@ -6,7 +6,7 @@ from harness.virtual.clients import Client
 from harness.virtual.cluster import Cluster
 from typing_extensions import override
 
-from multipaxos import Value
+from multipaxos import Store
 from multipaxos.client.servers import Endpoint, format_endpoint
 from multipaxos.client.sessions.pool_builder import build_pool
 from multipaxos.client.transport.backend import IOBackend
@@ -15,7 +15,7 @@ from multipaxos.client.value import connect_pool
 TIMEOUT_SECONDS = 5
 
 
-def connect_store(cluster: Cluster, timeout_seconds: float = TIMEOUT_SECONDS) -> Value:
+def connect_store(cluster: Cluster, timeout_seconds: float = TIMEOUT_SECONDS) -> Store:
     """Return a store for one thread. Its timeouts are in virtual time."""
     uids = {server.options.client_address.endpoint: uid for uid, server in cluster.servers.items()}
     pool = build_pool(

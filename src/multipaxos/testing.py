@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from tempfile import mkdtemp
 from typing import Any, Unpack
 
-from multipaxos import BlockingReplicatedValue, NotStartedError, Value, connect
+from multipaxos import BlockingReplicatedValue, NotStartedError, Store, connect
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.config import built_in_config
 from multipaxos.embedding.replicated_value import EmbeddedOptions
@@ -26,7 +26,7 @@ START_SECONDS_MAX = 8.0
 
 
 @contextmanager
-def temporary_store(**options: Unpack[EmbeddedOptions]) -> Iterator[Value]:
+def temporary_store(**options: Unpack[EmbeddedOptions]) -> Iterator[Store]:
     """
     Start an empty cluster of one server on free loopback ports, and yield a client of it.
 

@@ -6,7 +6,7 @@ import pytest
 from tests.client.fake_cluster import A, B, C, SocketCluster
 from tests.client.test_coalescing import ADDRESSES
 
-from multipaxos import Value, connect
+from multipaxos import Store, connect
 from multipaxos.client.recent_reads import RecentReads
 from multipaxos.machines.dictionary import Dictionary
 
@@ -19,7 +19,7 @@ def cluster() -> Iterator[SocketCluster]:
 
 
 @pytest.fixture
-def store(cluster: SocketCluster) -> Iterator[Value]:
+def store(cluster: SocketCluster) -> Iterator[Store]:
     with connect(ADDRESSES, open_socket=cluster.connect, timeout_seconds=200) as store:
         yield store
 

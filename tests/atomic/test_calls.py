@@ -22,8 +22,8 @@ from multipaxos import (
     CommandError,
     RefusedError,
     ReplicatedDict,
+    Store,
     UnknownOutcomeError,
-    Value,
     connect,
 )
 from multipaxos.chain.links import Refused
@@ -93,7 +93,7 @@ def atomic_incrementer(store: Any) -> Callable[..., Any]:
         (int | None, None),
     ],
 )
-def test_typed_values_round_trip(store: Value, value_type: Any, value: Any) -> None:
+def test_typed_values_round_trip(store: Store, value_type: Any, value: Any) -> None:
     values = ReplicatedDict(store, "dict/", type=value_type)
 
     values["k"] = value
@@ -104,7 +104,7 @@ def test_typed_values_round_trip(store: Value, value_type: Any, value: Any) -> N
 
 @pytest.mark.parametrize("value_type", [Booking, Model])
 def test_a_value_of_the_wrong_type_raises_and_is_left_unchanged(
-    store: Value, value_type: type
+    store: Store, value_type: type
 ) -> None:
     seats = ReplicatedDict(store, "seats/", type=value_type)
     store.set("seats/7F", '{"who":7}')
@@ -116,7 +116,7 @@ def test_a_value_of_the_wrong_type_raises_and_is_left_unchanged(
     assert store.get("seats/7F") == '{"who":7}'
 
 
-def test_a_secret_is_not_replaced_by_asterisks(store: Value) -> None:
+def test_a_secret_is_not_replaced_by_asterisks(store: Store) -> None:
     """Pydantic serializes a SecretStr as asterisks."""
     store.set("k", text := '[{"word":"sesame"}]')
     rows = ReplicatedDict(store, "", type=list[Secret], allow_overlap=True)
@@ -127,7 +127,7 @@ def test_a_secret_is_not_replaced_by_asterisks(store: Value) -> None:
     assert store.get("k") == text
 
 
-def test_changes_in_place_are_written_once(store: Value) -> None:
+def test_changes_in_place_are_written_once(store: Store) -> None:
     """Each attempt copies the arguments, and reading a key twice returns the same object."""
     seats = ReplicatedDict(store, "seats/", type=Booking)
     untyped = ReplicatedDict(store, "dict/")
@@ -146,7 +146,7 @@ def test_changes_in_place_are_written_once(store: Value) -> None:
     assert (seats.get("a").price, booking.price, untyped.get("log")) == (2, 0, ["Ada", "Ada"])
 
 
-def test_an_exception_arrives_as_it_is_and_nothing_is_written(store: Value) -> None:
+def test_an_exception_arrives_as_it_is_and_nothing_is_written(store: Store) -> None:
     add = atomic_incrementer(store)
     error = StopIteration()
 
@@ -160,7 +160,7 @@ def test_an_exception_arrives_as_it_is_and_nothing_is_written(store: Value) -> N
     assert (raised.value, store.size()) == (error, 0)
 
 
-def test_an_attempt_that_swallows_the_retry_exception_is_not_committed(store: Value) -> None:
+def test_an_attempt_that_swallows_the_retry_exception_is_not_committed(store: Store) -> None:
     counts = ReplicatedDict(store, "dict/", type=int)
     counts["a"] = 5
 
@@ -175,7 +175,7 @@ def test_an_attempt_that_swallows_the_retry_exception_is_not_committed(store: Va
     assert counts["b"] == 5
 
 
-def test_a_thousand_keys_take_one_read(store: Value, cluster: SocketCluster) -> None:
+def test_a_thousand_keys_take_one_read(store: Store, cluster: SocketCluster) -> None:
     counts = ReplicatedDict(store, "", type=int, allow_overlap=True)
     store.set("999", 1)
 
@@ -185,7 +185,7 @@ def test_a_thousand_keys_take_one_read(store: Value, cluster: SocketCluster) -> 
     assert sent_requests(cluster, "TRANSACTION") == []
 
 
-def test_a_random_key_is_written_only_by_the_last_attempt(store: Value) -> None:
+def test_a_random_key_is_written_only_by_the_last_attempt(store: Store) -> None:
     seats = ReplicatedDict(store, "dict/", type=Booking)
 
     store.atomic(lambda: seats.update({uuid4().hex: Booking("Ada")}))()
@@ -193,7 +193,7 @@ def test_a_random_key_is_written_only_by_the_last_attempt(store: Value) -> None:
     assert len(seats) == 1
 
 
-def test_a_function_that_reads_a_new_key_in_each_attempt_times_out(store: Value) -> None:
+def test_a_function_that_reads_a_new_key_in_each_attempt_times_out(store: Store) -> None:
     seats = ReplicatedDict(store, "dict/", type=Booking)
     ticks = iter(range(10**6))
     store._atomic_runner._now = lambda: next(ticks)  # noqa: SLF001 - its clock
@@ -202,7 +202,7 @@ def test_a_function_that_reads_a_new_key_in_each_attempt_times_out(store: Value)
         store.atomic(lambda: uuid4().hex in seats)()
 
 
-def test_a_long_value_is_checked_without_sending_it(store: Value, cluster: SocketCluster) -> None:
+def test_a_long_value_is_checked_without_sending_it(store: Store, cluster: SocketCluster) -> None:
     texts = ReplicatedDict(store, "", type=str, allow_overlap=True)
     texts["long"] = "é" * 9000
 
@@ -218,7 +218,7 @@ def test_a_long_value_is_checked_without_sending_it(store: Value, cluster: Socke
 
 
 def test_a_commit_whose_reply_is_lost_is_applied_at_most_once(
-    store: Value, cluster: SocketCluster
+    store: Store, cluster: SocketCluster
 ) -> None:
     add = atomic_incrementer(store)
     # b"" is a normal reply. FORGOTTEN means that the server can no longer deduplicate the retry.
@@ -232,7 +232,7 @@ def test_a_commit_whose_reply_is_lost_is_applied_at_most_once(
 
 
 def test_a_call_that_loses_every_race_eventually_commits(
-    store: Value, cluster: SocketCluster
+    store: Store, cluster: SocketCluster
 ) -> None:
     competing_values = iter(range(100, 200))
 
@@ -246,7 +246,7 @@ def test_a_call_that_loses_every_race_eventually_commits(
 
 
 def test_a_call_whose_read_set_keeps_changing_eventually_commits(
-    store: Value, cluster: SocketCluster
+    store: Store, cluster: SocketCluster
 ) -> None:
     counts = ReplicatedDict(store, "", type=int, allow_overlap=True)
     competing_values = iter(range(100, 200))
@@ -264,12 +264,12 @@ def test_a_call_whose_read_set_keeps_changing_eventually_commits(
     assert store.keys() == [store.get("n"), "n"]
 
 
-def test_threads_on_one_key_lose_no_update(store: Value) -> None:
+def test_threads_on_one_key_lose_no_update(store: Store) -> None:
     with ThreadPoolExecutor(20) as threads:
         assert sorted(threads.map(atomic_incrementer(store), "n" * 60)) == [*range(1, 61)]
 
 
-def test_what_cannot_be_atomic_is_refused(store: Value, cluster: SocketCluster) -> None:
+def test_what_cannot_be_atomic_is_refused(store: Store, cluster: SocketCluster) -> None:
     counts = ReplicatedDict(store, "dict/", type=int)
     add = atomic_incrementer(store)
     with connect(ADDRESSES, open_socket=cluster.connect) as other:
@@ -367,7 +367,7 @@ def test_an_asyncio_function_lists_large_dicts_from_one_snapshot() -> None:
     run_with_cluster(main, timeout_seconds=200)
 
 
-def test_an_argument_is_not_consumed_by_the_first_attempt(store: Value) -> None:
+def test_an_argument_is_not_consumed_by_the_first_attempt(store: Store) -> None:
     counts = ReplicatedDict(store, "counts/", type=int)
 
     @store.atomic
@@ -383,7 +383,7 @@ def test_an_argument_is_not_consumed_by_the_first_attempt(store: Value) -> None:
             drain(keys)
 
 
-def test_a_change_that_json_hides_is_refused(store: Value) -> None:
+def test_a_change_that_json_hides_is_refused(store: Store) -> None:
     secrets = ReplicatedDict(store, "secrets/", type=Secret)
     store.set("secrets/a", '{"word":"old"}')
     store.atomic(lambda: secrets["a"])()
@@ -393,7 +393,7 @@ def test_a_change_that_json_hides_is_refused(store: Value) -> None:
 
 
 @pytest.mark.parametrize("odd", [Path("a"), {(1, 2): 3}, Secret(word="x"), object(), print])
-def test_an_argument_is_copied_whatever_else_it_holds(store: Value, odd: object) -> None:
+def test_an_argument_is_copied_whatever_else_it_holds(store: Store, odd: object) -> None:
     """Without a copy, each attempt would change the argument again. Only data is copied."""
     fees = ReplicatedDict(store, "", type=int, allow_overlap=True)
     connection = object()
@@ -412,7 +412,7 @@ def test_an_argument_is_copied_whatever_else_it_holds(store: Value, odd: object)
         assert (charge(order, order), order["price"]) == (106, 100)
 
 
-def test_pydantic_checks_its_own_constraints(store: Value) -> None:
+def test_pydantic_checks_its_own_constraints(store: Store) -> None:
     accounts = ReplicatedDict(store, "accounts/", type=Account)
     counts = ReplicatedDict(store, "counts/", type=list[pydantic.NonNegativeInt])
     accounts["a"] = Account(Balance=1)
@@ -427,7 +427,7 @@ def test_pydantic_checks_its_own_constraints(store: Value) -> None:
 
 @pytest.mark.slow
 def test_a_starved_call_reports_why_it_could_not_reserve_its_keys(
-    store: Value, cluster: SocketCluster
+    store: Store, cluster: SocketCluster
 ) -> None:
     """The user has read-only permission for a key that other clients keep writing."""
     ticks = iter(range(10**6))

@@ -23,7 +23,7 @@ from tests.atomic.simulated_store import (
 from tests.atomic.test_calls import atomic_incrementer
 from tests.client.fake_cluster import SocketCluster
 
-from multipaxos import ReplicatedDict, UnknownOutcomeError, Value, recipes
+from multipaxos import ReplicatedDict, Store, UnknownOutcomeError, recipes
 from multipaxos.client.atomic.requests import reservation_key
 
 # -- interruptions ---------------------------------------------------------------------------------
@@ -68,7 +68,7 @@ def test_a_call_that_has_sent_no_commit_outlives_the_stores_task(seconds: float)
     run_in_virtual_time(main())
 
 
-def test_an_unexpected_error_during_a_commit_gives_an_unknown_outcome(store: Value) -> None:
+def test_an_unexpected_error_during_a_commit_gives_an_unknown_outcome(store: Store) -> None:
     add = atomic_incrementer(store)
     execute = store.execute
 
@@ -132,7 +132,7 @@ class StructCart(msgspec.Struct, gc=False):
 
 
 @pytest.mark.parametrize("value_type", [Cart, ModelCart, StructCart])
-def test_an_argument_is_copied_although_it_holds_a_lock(store: Value, value_type: type) -> None:
+def test_an_argument_is_copied_although_it_holds_a_lock(store: Store, value_type: type) -> None:
     """Without a copy, the aborted attempts would empty the cart."""
     ordered = ReplicatedDict(store, "", type=int, allow_overlap=True)
     cart = value_type(articles=["lamp", "desk"])
@@ -147,7 +147,7 @@ def test_an_argument_is_copied_although_it_holds_a_lock(store: Value, value_type
     assert (ordered.copy(), cart.articles) == ({"lamp": 1, "desk": 1}, ["lamp", "desk"])
 
 
-def test_an_argument_that_cannot_be_copied_is_refused(store: Value) -> None:
+def test_an_argument_that_cannot_be_copied_is_refused(store: Store) -> None:
     class Stubborn(list[int]):
         def __reduce_ex__(self, _: object) -> Any:
             raise RuntimeError("not me")
@@ -161,7 +161,7 @@ def test_an_argument_that_cannot_be_copied_is_refused(store: Value) -> None:
             store.atomic(len)(argument)
 
 
-def test_an_iterator_is_found_wherever_it_is_in_an_argument(store: Value) -> None:
+def test_an_iterator_is_found_wherever_it_is_in_an_argument(store: Store) -> None:
     cycle: list[Any] = [iter("a")]
     cycle.insert(0, cycle)
     cart = Cart([])
@@ -187,7 +187,7 @@ async def stream() -> Any:
         lambda _: stream(),
     ],
 )
-def test_a_lazy_result_is_refused(store: Value, lazy: Callable[[Any], object]) -> None:
+def test_a_lazy_result_is_refused(store: Store, lazy: Callable[[Any], object]) -> None:
     """A lazy result would read the dict after the transaction has ended."""
     counts = ReplicatedDict(store, "dict/", type=int)
 
@@ -197,7 +197,7 @@ def test_a_lazy_result_is_refused(store: Value, lazy: Callable[[Any], object]) -
     assert store.size() == 0
 
 
-def test_a_buffer_is_no_lazy_result_but_a_coroutine_is(store: Value) -> None:
+def test_a_buffer_is_no_lazy_result_but_a_coroutine_is(store: Store) -> None:
     """A file is an iterator too."""
     assert store.atomic(lambda: io.StringIO("report"))().read() == "report"
     with pytest.raises(TypeError, match="plain def"):
@@ -252,7 +252,7 @@ def test_a_task_that_a_function_has_started_is_not_within_it() -> None:
     run_in_virtual_time(main())
 
 
-def test_what_a_validator_reads_is_part_of_the_call(store: Value, cluster: SocketCluster) -> None:
+def test_what_a_validator_reads_is_part_of_the_call(store: Store, cluster: SocketCluster) -> None:
     """The customer is deleted after the validator has seen it."""
     customers = ReplicatedDict(store, "customers/", type=str)
     is_raced = [False]
@@ -281,7 +281,7 @@ def test_what_a_validator_reads_is_part_of_the_call(store: Value, cluster: Socke
     assert store.get_prefix("orders/") == {"orders/1": '{"customer":"ada","lines":["lamp"]}'}
 
 
-def test_a_validator_cannot_write(store: Value) -> None:
+def test_a_validator_cannot_write(store: Store) -> None:
     """Validators run after the atomic function has returned."""
     log = ReplicatedDict(store, "log/", type=str)
 
@@ -351,7 +351,7 @@ def test_a_watcher_sees_the_writes_of_each_call_in_a_shared_commit() -> None:
 
 
 @pytest.mark.parametrize("value_type", [None, int])
-def test_a_dict_refuses_to_write_a_reservation_key(store: Value, value_type: Any) -> None:
+def test_a_dict_refuses_to_write_a_reservation_key(store: Store, value_type: Any) -> None:
     """An earlier release may have stored such a key, so reading and deleting it still work."""
     scores = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     key = reservation_key("ada")
@@ -392,7 +392,7 @@ def test_an_ordinary_key_named_like_a_reservation_blocks_no_call(
 
 @pytest.mark.parametrize("value_type", [None, list[int]])
 def test_an_expiry_is_part_of_the_commit(
-    store: Value, cluster: SocketCluster, value_type: Any
+    store: Store, cluster: SocketCluster, value_type: Any
 ) -> None:
     values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     store.set_many({"changed": "[]", "same": "[ 1 ]", "assigned": "[]"})
@@ -414,7 +414,7 @@ def test_an_expiry_is_part_of_the_commit(
     assert store.get_many("changed", "same") == ["[1]", "[ 1 ]"]
 
 
-def test_expire_works_outside_a_function_and_refuses_invalid_ttls(store: Value) -> None:
+def test_expire_works_outside_a_function_and_refuses_invalid_ttls(store: Store) -> None:
     values = ReplicatedDict(store, "", type=int, allow_overlap=True)
     values["k"] = 1
 

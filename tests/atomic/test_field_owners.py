@@ -17,7 +17,7 @@ import msgspec
 import pydantic
 import pytest
 
-from multipaxos import ReplicatedDict, Value
+from multipaxos import ReplicatedDict, Store
 
 KEYS = ("a/1", "a/2", "b/1")
 
@@ -162,7 +162,7 @@ class RandomEditor:
         )
 
 
-def check_program(store: Value, record_type: Any, seed: int, write_mode: str) -> bool:
+def check_program(store: Store, record_type: Any, seed: int, write_mode: str) -> bool:
     """Run one random sequence of edits, and check its result; return whether it was written."""
     rng = Random(seed)
     owners = count()
@@ -212,7 +212,7 @@ def check_program(store: Value, record_type: Any, seed: int, write_mode: str) ->
 @pytest.mark.parametrize("write_mode", ["inside", "outside", "argument"])
 @pytest.mark.parametrize("value_type", [Plain, Slotted, Struct, Model, Row])
 def test_unknown_fields_end_up_where_the_reference_model_predicts(
-    store: Value, value_type: Any, write_mode: str
+    store: Store, value_type: Any, write_mode: str
 ) -> None:
     """A write must raise exactly if it would drop a field of an element that may still exist."""
     have_written = [check_program(store, value_type, seed, write_mode) for seed in range(60)]
@@ -251,7 +251,7 @@ def assign_at_random(values: Any, seed: int, copy_of: Any) -> None:
 @pytest.mark.parametrize("is_atomic", [True, False])
 @pytest.mark.parametrize("value_type", [Plain, Slotted, Struct, Model, Row])
 def test_a_copy_inherits_the_unknown_fields_of_the_value_it_replaces(
-    store: Value, value_type: Any, *, is_atomic: bool
+    store: Store, value_type: Any, *, is_atomic: bool
 ) -> None:
     """Old code leaves the same values as new code, whose copies have all fields."""
     old, new = (

@@ -28,8 +28,8 @@ from multipaxos import (
     NotReachableError,
     RefusedError,
     ReplicatedDict,
+    Store,
     UnknownOutcomeError,
-    Value,
 )
 from multipaxos.client.atomic import requests
 from multipaxos.client.atomic.attempt import BufferedWrite
@@ -302,7 +302,7 @@ def test_a_call_without_permission_to_read_reservations_still_commits() -> None:
     run_in_virtual_time(main())
 
 
-def test_a_thread_queues_for_a_key_only_until_its_timeout(store: Value) -> None:
+def test_a_thread_queues_for_a_key_only_until_its_timeout(store: Store) -> None:
     runner = store._atomic_runner  # noqa: SLF001 - to set its clock and its queues
     add = atomic_incrementer(store)
     ticks = iter([10_000, 10_000 + 0.9 * store.timeout_seconds])
@@ -319,7 +319,7 @@ def test_a_thread_queues_for_a_key_only_until_its_timeout(store: Value) -> None:
 
 
 def test_a_thread_queues_for_a_key_after_a_conflict_on_it(
-    store: Value, cluster: SocketCluster
+    store: Store, cluster: SocketCluster
 ) -> None:
     """The second attempt reveals which key changed, so the thread queues before the third."""
     queues = store._atomic_runner._queues  # noqa: SLF001 - no public access
@@ -442,7 +442,7 @@ def test_a_call_that_needs_no_key_or_only_a_listing_is_not_batched() -> None:
     run_in_virtual_time(main())
 
 
-def test_the_thread_that_has_queued_longest_goes_next(store: Value, cluster: SocketCluster) -> None:
+def test_the_thread_that_has_queued_longest_goes_next(store: Store, cluster: SocketCluster) -> None:
     queues = store._atomic_runner._queues  # noqa: SLF001 - no public access
     competing_values = iter("12")
     waiting = [threading.Event(), threading.Event()]

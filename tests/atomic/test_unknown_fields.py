@@ -18,7 +18,7 @@ import pytest
 from tests.atomic.simulated_store import SimulatedStore, run_in_virtual_time
 from typing_extensions import TypedDict
 
-from multipaxos import ReplicatedDict, Value
+from multipaxos import ReplicatedDict, Store
 from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
 
 
@@ -81,12 +81,12 @@ ORDER = {"who": "Ada", "lines": [LAMP, DESK], "gift": PEN, "paid": {"by": ["card
 NEW_LINE = {"article": "new", "count": 1}
 
 
-def stored_json(store: Value, key: str = "17") -> Any:
+def stored_json(store: Store, key: str = "17") -> Any:
     return json.loads(store.get(key))
 
 
 @pytest.fixture
-def orders(store: Value) -> ReplicatedDict[Order]:
+def orders(store: Store) -> ReplicatedDict[Order]:
     """Return the old code's dict, in which the new code has stored an order."""
     store.set("17", json.dumps(ORDER))
     return ReplicatedDict(store, "", type=Order, allow_overlap=True)  # The key prefix is empty.
@@ -107,7 +107,7 @@ def orders(store: Value) -> ReplicatedDict[Order]:
     ],
 )
 def test_unknown_fields_stay_with_their_objects(
-    store: Value,
+    store: Store,
     value_type: type,
     change: Callable[[Any], object],
     changed: Any,
@@ -128,7 +128,7 @@ def test_unknown_fields_stay_with_their_objects(
 
 @pytest.mark.parametrize("is_atomic", [True, False])
 def test_a_changed_copy_inherits_unknown_fields(
-    store: Value, orders: Any, *, is_atomic: bool
+    store: Store, orders: Any, *, is_atomic: bool
 ) -> None:
     def change() -> None:
         order = orders.get("17")
@@ -139,7 +139,7 @@ def test_a_changed_copy_inherits_unknown_fields(
     assert stored_json(store) == ORDER | {"who": "Bob", "gift": PEN | {"count": 2}}
 
 
-def test_fields_move_with_their_objects_to_other_keys(store: Value, orders: Any) -> None:
+def test_fields_move_with_their_objects_to_other_keys(store: Store, orders: Any) -> None:
     archive = ReplicatedDict(store, "archive/", type=dict[str, list[Order]])
     store.set("18", '{"who":"Bob","lines":[],"gift":null}')
 
@@ -168,7 +168,7 @@ def test_fields_move_with_their_objects_to_other_keys(store: Value, orders: Any)
     ],
 )
 def test_a_list_edit_that_makes_field_ownership_ambiguous_is_refused(
-    store: Value, orders: Any, change: Any
+    store: Store, orders: Any, change: Any
 ) -> None:
     """A new element of a list may be a changed copy of the one that is gone."""
     with pytest.raises(ValueError, match=r"'17' would drop `\$.lines\[0\].colour`.*in place"):
@@ -177,13 +177,13 @@ def test_a_list_edit_that_makes_field_ownership_ambiguous_is_refused(
     assert stored_json(store) == ORDER
 
 
-def test_a_new_object_inherits_nothing_without_a_read(store: Value, orders: Any) -> None:
+def test_a_new_object_inherits_nothing_without_a_read(store: Store, orders: Any) -> None:
     orders["17"] = Order("Bob")
 
     assert stored_json(store) == {"who": "Bob", "lines": [], "gift": None}
 
 
-def test_a_new_object_inherits_from_the_last_one_assigned(store: Value, orders: Any) -> None:
+def test_a_new_object_inherits_from_the_last_one_assigned(store: Store, orders: Any) -> None:
     """Bob's order has taken the place of Ada's, so its copy is not paid."""
     orders["18"] = Order("Bob")
 
@@ -197,7 +197,7 @@ def test_a_new_object_inherits_from_the_last_one_assigned(store: Value, orders: 
     assert stored_json(store) == {"who": "Bob", "lines": [], "gift": None}
 
 
-def test_an_object_can_be_changed_and_written_twice(store: Value, orders: Any) -> None:
+def test_an_object_can_be_changed_and_written_twice(store: Store, orders: Any) -> None:
     order = orders.get("17")
     order.gift = order.lines.pop()
     orders["17"] = order
@@ -209,7 +209,7 @@ def test_an_object_can_be_changed_and_written_twice(store: Value, orders: Any) -
     assert stored_json(store) == ORDER | {"lines": [LAMP, NEW_LINE], "gift": DESK}
 
 
-def test_equal_elements_can_change_places(store: Value) -> None:
+def test_equal_elements_can_change_places(store: Store) -> None:
     """The swap is invisible in the fields that the old code knows."""
     lines = ReplicatedDict(store, "", type=list[Line], allow_overlap=True)
     store.set("17", json.dumps(lamps := [LAMP, LAMP | {"colour": "blue"}]))
@@ -228,13 +228,13 @@ def test_equal_elements_can_change_places(store: Value) -> None:
         lambda orders: next(iter(orders.store.atomic(orders.values)())),
     ],
 )
-def test_every_read_method_preserves_unknown_fields(store: Value, orders: Any, read: Any) -> None:
+def test_every_read_method_preserves_unknown_fields(store: Store, orders: Any, read: Any) -> None:
     ReplicatedDict(store, "archive/", type=Order)["17"] = read(orders)
 
     assert stored_json(store, "archive/17") == ORDER
 
 
-def test_setdefault_preserves_the_unknown_fields_of_its_default(store: Value) -> None:
+def test_setdefault_preserves_the_unknown_fields_of_its_default(store: Store) -> None:
     seats = ReplicatedDict(store, "seats/", type=Seat)
     store.set("seats/1", '{"number":1,"deck":2}')
 
@@ -254,7 +254,7 @@ def test_fields_follow_a_result_into_the_next_call() -> None:
     assert json.loads(run_in_virtual_time(main())) == ORDER
 
 
-def test_the_reads_of_other_threads_change_nothing(store: Value) -> None:
+def test_the_reads_of_other_threads_change_nothing(store: Store) -> None:
     lines = ReplicatedDict(store, "", type=dict[int, LineStruct], allow_overlap=True)
     store.set("17", json.dumps({1: LAMP}))
     first_read = lines.get("17")[1]
@@ -269,7 +269,7 @@ def test_the_reads_of_other_threads_change_nothing(store: Value) -> None:
     assert [*stored_json(store, "18").values()] == [DESK] * 25
 
 
-def test_an_object_outlives_its_dict(store: Value, orders: Any) -> None:
+def test_an_object_outlives_its_dict(store: Store, orders: Any) -> None:
     order = ReplicatedDict(store, "", type=Order, allow_overlap=True).get("17")
     gc.collect()
 
@@ -288,7 +288,7 @@ class LinkedOrder(Order):
 
 @pytest.mark.parametrize("is_atomic", [True, False])
 @pytest.mark.parametrize("value_type", [Order, OrderModel, OrderStruct, LinkedOrder])
-def test_discarded_values_are_freed(store: Value, value_type: Any, *, is_atomic: bool) -> None:
+def test_discarded_values_are_freed(store: Store, value_type: Any, *, is_atomic: bool) -> None:
     orders = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     large = ORDER | {"lines": [LAMP | {"article": "x" * 100_000}]}
     store.set("17", json.dumps(large))
@@ -311,7 +311,7 @@ def test_discarded_values_are_freed(store: Value, value_type: Any, *, is_atomic:
     assert stored_json(store, "18") == large
 
 
-def test_nothing_inherits_from_an_object_that_has_moved(store: Value, orders: Any) -> None:
+def test_nothing_inherits_from_an_object_that_has_moved(store: Store, orders: Any) -> None:
     """The pen is still in the order, so the copy of the desk is not wrapped."""
     order = orders.get("17")
     order.lines.append(order.gift)
@@ -322,7 +322,7 @@ def test_nothing_inherits_from_an_object_that_has_moved(store: Value, orders: An
     assert stored_json(store)["gift"] == {"article": "desk", "count": 1}
 
 
-def test_one_new_object_inherits_at_each_key_separately(store: Value) -> None:
+def test_one_new_object_inherits_at_each_key_separately(store: Store) -> None:
     lines = ReplicatedDict(store, "", type=Line, allow_overlap=True)
     new = Line("new")
     store.set_many({"1": json.dumps(LAMP), "2": json.dumps(DESK)})
@@ -340,7 +340,7 @@ def test_one_new_object_inherits_at_each_key_separately(store: Value) -> None:
     assert [stored_json(store, key)["colour"] for key in "12"] == ["red", "oak"]
 
 
-def test_an_element_that_was_written_is_no_longer_new(store: Value, orders: Any) -> None:
+def test_an_element_that_was_written_is_no_longer_new(store: Store, orders: Any) -> None:
     order = orders.get("17")
     order.lines.append(Line("new"))
     orders["17"] = order
@@ -353,7 +353,7 @@ def test_an_element_that_was_written_is_no_longer_new(store: Value, orders: Any)
 
 @pytest.mark.parametrize("is_atomic", [True, False])
 def test_a_deletion_lets_an_element_be_replaced(
-    store: Value, orders: Any, *, is_atomic: bool
+    store: Store, orders: Any, *, is_atomic: bool
 ) -> None:
     def change() -> None:
         order = orders.pop("17")
@@ -400,7 +400,7 @@ RENAMED = [{"item": "lamp", "colour": "red"}, {"item": "desk", "colour": "oak"}]
     ],
 )
 def test_decoding_may_normalise_and_migrate(
-    store: Value, value_type: Any, before: Any, after: Any
+    store: Store, value_type: Any, before: Any, after: Any
 ) -> None:
     values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     store.set("17", json.dumps(before))
@@ -423,7 +423,7 @@ def test_decoding_may_normalise_and_migrate(
     ],
 )
 def test_changed_elements_out_of_order_are_refused(
-    store: Value, value_type: Any, change: Any, before: Any
+    store: Store, value_type: Any, change: Any, before: Any
 ) -> None:
     """Neither position nor content shows which element an unknown field belongs to."""
     values = ReplicatedDict(
@@ -436,7 +436,7 @@ def test_changed_elements_out_of_order_are_refused(
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
-def test_fields_can_be_dropped_on_purpose(store: Value, orders: Any, *, is_atomic: bool) -> None:
+def test_fields_can_be_dropped_on_purpose(store: Store, orders: Any, *, is_atomic: bool) -> None:
     expected = msgspec.to_builtins(orders.get("17"))
 
     def change() -> None:
@@ -463,7 +463,7 @@ class User(pydantic.BaseModel):
 
 @pytest.mark.parametrize("role, flags", [("guest", [None, True]), ("banned", [None, None])])
 def test_a_field_that_would_change_the_value_is_left_out(
-    store: Value, role: str, flags: Any
+    store: Store, role: str, flags: Any
 ) -> None:
     users = ReplicatedDict(store, "", type=list[User], allow_overlap=True)
     store.set("17", json.dumps([{"role": "admin", "is_admin": True, "age": age} for age in (1, 2)]))
@@ -504,7 +504,7 @@ class Row(TypedDict):
     ],
 )
 def test_only_unknown_fields_are_kept_and_exactly(
-    store: Value, value_type: Any, before: str, after: str | None
+    store: Store, value_type: Any, before: str, after: str | None
 ) -> None:
     """A known field may be left out because it has its default."""
     values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
@@ -540,7 +540,7 @@ def seats_json(numbers: Any) -> list[dict[str, int]]:
         Annotated[list[Seat], pydantic.AfterValidator(sorted_by_number)],
     ],
 )
-def test_a_field_never_goes_to_another_element(store: Value, value_type: Any) -> None:
+def test_a_field_never_goes_to_another_element(store: Store, value_type: Any) -> None:
     values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
     store.set("17", json.dumps(seats_json(range(20, 0, -1))))
     seats = values.get("17")
@@ -560,7 +560,7 @@ def test_a_field_never_goes_to_another_element(store: Value, value_type: Any) ->
     ],
 )
 def test_elements_that_cannot_be_matched_to_their_json_are_refused(
-    store: Value, value_type: Any, seats: Any
+    store: Store, value_type: Any, seats: Any
 ) -> None:
     """A set has merged two elements, or a serializer writes them in another order."""
     values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
@@ -570,7 +570,7 @@ def test_elements_that_cannot_be_matched_to_their_json_are_refused(
         store.atomic(lambda: values["17"].add(Seat(-1)))()
 
 
-def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Value) -> None:
+def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Store) -> None:
     """The serializer hides the elements, but the list begins like the list that it replaces."""
     value_type = Annotated[set[Seat], pydantic.PlainSerializer(sorted_by_number)]
     values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
@@ -598,7 +598,7 @@ def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Value) ->
     ],
 )
 def test_cost_is_linear_in_the_size_of_the_value(
-    store: Value, value_type: Any, change: Any
+    store: Store, value_type: Any, change: Any
 ) -> None:
     values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
 
@@ -619,13 +619,13 @@ def test_cost_is_linear_in_the_size_of_the_value(
     assert calls(400) < 4.5 * calls(100)
 
 
-def test_a_new_value_with_a_field_that_the_type_lacks_is_refused(store: Value) -> None:
+def test_a_new_value_with_a_field_that_the_type_lacks_is_refused(store: Store) -> None:
     """The extra field is probably a typo."""
     with pytest.raises(ValueError, match=r"would drop `\$.prize`.*does not fit the type$"):
         ReplicatedDict(store, "dict/", type=Sparse)["k"] = {"who": "Bob", "prize": 1}
 
 
-def test_an_object_cannot_bring_its_fields_into_a_class_that_forbids_them(store: Value) -> None:
+def test_an_object_cannot_bring_its_fields_into_a_class_that_forbids_them(store: Store) -> None:
     @pydantic.with_config(extra="forbid")
     class Closed(TypedDict):
         who: str

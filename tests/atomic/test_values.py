@@ -21,7 +21,7 @@ import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, Field, PrivateAttr, SecretStr
 from tests.atomic.ordinary_types import TYPES, Derived, Photo, Private
 
-from multipaxos import ReplicatedDict, Value
+from multipaxos import ReplicatedDict, Store
 
 T = TypeVar("T")
 
@@ -56,7 +56,7 @@ class Incomparable:
 
 
 @pytest.mark.parametrize("value_type", [ComparedByIdentity, AlwaysEqual, Incomparable])
-def test_values_are_compared_by_their_fields(store: Value, value_type: Any) -> None:
+def test_values_are_compared_by_their_fields(store: Store, value_type: Any) -> None:
     values = ReplicatedDict(store, "dict/", type=value_type)
 
     values["k"] = value_type([1, {"a": 2.5}])
@@ -98,7 +98,7 @@ class User(BaseModel):
     ],
 )
 def test_a_value_that_would_come_back_as_another_is_refused(
-    store: Value, value_type: Any, value: Any, explanation: str, *, is_atomic: bool
+    store: Store, value_type: Any, value: Any, explanation: str, *, is_atomic: bool
 ) -> None:
     values = ReplicatedDict(store, "values/", type=value_type)
 
@@ -152,7 +152,7 @@ BERLIN_TWICE = datetime(2031, 10, 26, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Ber
     ],
 )
 def test_a_harmless_change_is_accepted(
-    store: Value, value_type: Any, value: Any, expected: Any
+    store: Store, value_type: Any, value: Any, expected: Any
 ) -> None:
     values = ReplicatedDict(store, "values/", type=value_type)
 
@@ -161,7 +161,7 @@ def test_a_harmless_change_is_accepted(
     assert values.get("k") == expected
 
 
-def test_a_secret_is_noticed_in_a_model_that_is_never_equal(store: Value) -> None:
+def test_a_secret_is_noticed_in_a_model_that_is_never_equal(store: Store) -> None:
     with pytest.raises(ValueError, match="has a secret"):
         ReplicatedDict(store, "dict/", type=list[Login])["k"] = [Login(token="t0k3n")]
 
@@ -192,7 +192,7 @@ class Box(BaseModel, Generic[T], extra="allow", ser_json_inf_nan="constants"):
         (dict[int, datetime], {1: datetime(2031, 1, 5, tzinfo=UTC)}),
     ],
 )
-def test_a_value_that_round_trips_is_accepted(store: Value, value_type: Any, value: Any) -> None:
+def test_a_value_that_round_trips_is_accepted(store: Store, value_type: Any, value: Any) -> None:
     values = ReplicatedDict(store, "dict/", type=value_type)
 
     with warnings.catch_warnings(action="error"):
@@ -200,7 +200,7 @@ def test_a_value_that_round_trips_is_accepted(store: Value, value_type: Any, val
         store.atomic(values.get)("k")
 
 
-def test_a_value_too_deep_to_compare_gets_a_warning(store: Value) -> None:
+def test_a_value_too_deep_to_compare_gets_a_warning(store: Store) -> None:
     class Cyclic:
         def __init__(self) -> None:
             self.itself = self
@@ -212,7 +212,7 @@ def test_a_value_too_deep_to_compare_gets_a_warning(store: Value) -> None:
         ReplicatedDict(store, "dict/", type=Holder)["k"] = Holder()
 
 
-def test_a_lazy_field_is_never_stored_empty(store: Value) -> None:
+def test_a_lazy_field_is_never_stored_empty(store: Store) -> None:
     """Pydantic decodes an Iterable as an iterator, which only a non-atomic read leaves intact."""
     boxes = ReplicatedDict(
         store, "", type=Box[Iterable[int]], allow_overlap=True
@@ -229,7 +229,7 @@ def test_a_lazy_field_is_never_stored_empty(store: Value) -> None:
 @pytest.mark.parametrize(
     "value_type, name", [(Private, "_tries"), (Derived, "total"), (Derived, "note")]
 )
-def test_a_lost_attribute_is_refused(store: Value, value_type: Any, name: str) -> None:
+def test_a_lost_attribute_is_refused(store: Store, value_type: Any, name: str) -> None:
     values = ReplicatedDict(store, "dict/", type=list[value_type])
     values["k"] = [value := value_type(sizes=[1])]
 
@@ -240,7 +240,7 @@ def test_a_lost_attribute_is_refused(store: Value, value_type: Any, name: str) -
         values["k"] = [value]
 
 
-def test_an_attribute_from_a_default_factory_is_accepted(store: Value) -> None:
+def test_an_attribute_from_a_default_factory_is_accepted(store: Store) -> None:
     class Stamped(pydantic.BaseModel):
         _made: int = pydantic.PrivateAttr(default_factory=time.perf_counter_ns)
         _lock: Any = pydantic.PrivateAttr(default_factory=threading.Lock)
@@ -255,7 +255,7 @@ def test_an_attribute_from_a_default_factory_is_accepted(store: Value) -> None:
         values["k"] = value
 
 
-def test_a_cached_property_is_accepted(store: Value) -> None:
+def test_a_cached_property_is_accepted(store: Store) -> None:
     values = ReplicatedDict(store, "dict/", type=Derived)
 
     with warnings.catch_warnings(action="error"):
@@ -268,7 +268,7 @@ GOLDEN_JSON = json.loads(Path(__file__).with_name("ordinary_types.json").read_by
 
 
 @pytest.mark.parametrize("name", GOLDEN_JSON)
-def test_an_ordinary_type_keeps_its_json(store: Value, name: str) -> None:
+def test_an_ordinary_type_keeps_its_json(store: Store, name: str) -> None:
     """Earlier releases write the same text, so each release reads what the others have written."""
     value_type, value = TYPES[name]
     values = ReplicatedDict(store, "", type=value_type, allow_overlap=True)
@@ -367,7 +367,7 @@ class Tree:
     ],
 )
 def test_pydantic_constraints_apply_in_the_fields_of_a_plain_class(
-    store: Value, value_type: Any, text: str
+    store: Store, value_type: Any, text: str
 ) -> None:
     """The JSON stays as release 0.9.0 has written it: bytes in base64, and no aliases."""
     outer = msgspec.defstruct("Outer", [("photo", bytes), ("inner", value_type)])
@@ -382,7 +382,7 @@ def test_pydantic_constraints_apply_in_the_fields_of_a_plain_class(
         values["bad"]
 
 
-def test_a_change_in_place_cannot_violate_a_nested_constraint(store: Value) -> None:
+def test_a_change_in_place_cannot_violate_a_nested_constraint(store: Store) -> None:
     @dataclass
     class Article:
         stock: Stock
@@ -422,7 +422,7 @@ ALIASED = Aliased.model_validate(
     ],
 )
 def test_a_model_with_one_way_aliases_round_trips(
-    store: Value, value_type: Any, value: Any
+    store: Store, value_type: Any, value: Any
 ) -> None:
     values = ReplicatedDict(store, "dict/", type=value_type)
 
@@ -432,7 +432,7 @@ def test_a_model_with_one_way_aliases_round_trips(
     assert values.get("k") == value
 
 
-def test_aliased_fields_keep_the_json_of_release_0_9(store: Value) -> None:
+def test_aliased_fields_keep_the_json_of_release_0_9(store: Store) -> None:
     """Release 0.9.0 has written this text, and must be able to read it."""
 
     class Old(BaseModel):

@@ -1,4 +1,4 @@
-"""Tests ``AsyncValue``, the asyncio client: concurrent tasks, watches, cancellation and closing."""
+"""Tests ``AsyncStore``, the asyncio client: concurrent tasks, watches, cancellation and closing."""
 
 import asyncio
 import inspect
@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import pytest
 from tests.client.fake_cluster import DROP_REQUEST, HANG, LOSE_REPLY, A, B, C, SocketCluster
 
-from multipaxos import AsyncValue, Value, connect_async
+from multipaxos import AsyncStore, Store, connect_async
 from multipaxos.client import (
     AuthenticationError,
     BadArgumentError,
@@ -38,7 +38,7 @@ def _connect(cluster: SocketCluster, **options: Any) -> Connecting:
 
 
 def run_with_cluster(
-    main: Callable[[SocketCluster, AsyncValue], Coroutine[Any, Any, T]],
+    main: Callable[[SocketCluster, AsyncStore], Coroutine[Any, Any, T]],
     machine: StateMachine | None = None,
 ) -> T:
     """Run *main* with a fake cluster and a client that is connected to it."""
@@ -55,7 +55,7 @@ def run_with_cluster(
 
 
 def test_register_is_set_and_read() -> None:
-    async def main(_: SocketCluster, value: AsyncValue) -> None:
+    async def main(_: SocketCluster, value: AsyncStore) -> None:
         assert await value.get() is None
         assert await value.set("hé")
         assert await value.compare_and_set("hé", "y")
@@ -69,7 +69,7 @@ def test_register_is_set_and_read() -> None:
 
 
 def test_dictionary_has_the_methods_with_keys() -> None:
-    async def main(_: SocketCluster, value: AsyncValue) -> None:
+    async def main(_: SocketCluster, value: AsyncStore) -> None:
         assert await value.set("k", "v", nx=True)
         assert await value.call("GET", "k") == "v"
         with pytest.raises(CommandError, match="value is not an integer"):
@@ -88,16 +88,16 @@ def test_dictionary_has_the_methods_with_keys() -> None:
 
 
 def test_methods_are_those_of_the_blocking_value() -> None:
-    for name, method in inspect.getmembers(Value, inspect.isfunction):
+    for name, method in inspect.getmembers(Store, inspect.isfunction):
         if not name.startswith("_"):
-            async_method = getattr(AsyncValue, name)
+            async_method = getattr(AsyncStore, name)
             assert inspect.signature(async_method).parameters.keys() == (
                 inspect.signature(method).parameters.keys()
             )
 
 
 def test_a_lost_connection_is_retried_transparently() -> None:
-    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+    async def main(cluster: SocketCluster, value: AsyncStore) -> None:
         cluster.servers[A].scripted_replies.append(LOSE_REPLY)
         cluster.servers[B].scripted_replies.append(DROP_REQUEST)
 
@@ -110,7 +110,7 @@ def test_a_lost_connection_is_retried_transparently() -> None:
 def test_tasks_share_a_value() -> None:
     """Each request in flight has its own id, so none is mistaken for a retry."""
 
-    async def main(_: SocketCluster, value: AsyncValue) -> str | None:
+    async def main(_: SocketCluster, value: AsyncStore) -> str | None:
         await asyncio.gather(*(value.increment("n") for _ in range(100)))
         return await value.get("n")
 
@@ -118,7 +118,7 @@ def test_tasks_share_a_value() -> None:
 
 
 def test_a_hung_server_is_abandoned_in_time() -> None:
-    async def main(cluster: SocketCluster, _: AsyncValue) -> object:
+    async def main(cluster: SocketCluster, _: AsyncStore) -> object:
         cluster.servers[A].is_hung = True
         async with _connect(cluster, timeout_seconds=0.3) as value:
             return await value.set("x")
@@ -129,7 +129,7 @@ def test_a_hung_server_is_abandoned_in_time() -> None:
 def test_a_cancelled_request_discards_its_connection() -> None:
     """A late reply must not be mistaken for the reply to the next request."""
 
-    async def main(cluster: SocketCluster, value: AsyncValue) -> object:
+    async def main(cluster: SocketCluster, value: AsyncStore) -> object:
         cluster.servers[A].scripted_replies.append(HANG)
         task = asyncio.create_task(value.set("x"))
         await _wait_for_proposal(cluster)
@@ -145,7 +145,7 @@ def test_a_cancelled_request_discards_its_connection() -> None:
 
 
 def test_connect_fails_early_on_a_bad_argument_or_password() -> None:
-    async def main(cluster: SocketCluster, _: AsyncValue) -> None:
+    async def main(cluster: SocketCluster, _: AsyncStore) -> None:
         with pytest.raises(BadArgumentError):
             connect_async("a")
         with pytest.raises(BadArgumentError):
@@ -162,7 +162,7 @@ def test_connect_fails_early_on_a_bad_argument_or_password() -> None:
 
 
 def test_value_can_be_awaited() -> None:
-    async def main(cluster: SocketCluster, _: AsyncValue) -> bool:
+    async def main(cluster: SocketCluster, _: AsyncStore) -> bool:
         value = await _connect(cluster)
         async with value:
             return await value.set("x")
@@ -171,7 +171,7 @@ def test_value_can_be_awaited() -> None:
 
 
 def test_watch_begins_when_it_is_entered() -> None:
-    async def main(_: SocketCluster, value: AsyncValue) -> Change:
+    async def main(_: SocketCluster, value: AsyncStore) -> Change:
         await value.set("before")
         async with value.watch() as changes:
             await value.set("x")
@@ -181,7 +181,7 @@ def test_watch_begins_when_it_is_entered() -> None:
 
 
 def test_a_watch_continues_at_another_server() -> None:
-    async def main(cluster: SocketCluster, value: AsyncValue) -> list[str | None]:
+    async def main(cluster: SocketCluster, value: AsyncStore) -> list[str | None]:
         async with value.watch() as changes:
             await value.set("x")
             first = await anext(changes)
@@ -194,7 +194,7 @@ def test_a_watch_continues_at_another_server() -> None:
 
 @pytest.mark.parametrize("closed_object", ["watch", "value"])
 def test_close_from_another_task_ends_a_watch(closed_object: str) -> None:
-    async def main(_: SocketCluster, value: AsyncValue) -> list[str | None]:
+    async def main(_: SocketCluster, value: AsyncStore) -> list[str | None]:
         async with value.watch() as changes:
             await value.set("x")
             seen: list[str | None] = []
@@ -215,7 +215,7 @@ def test_close_from_another_task_ends_a_watch(closed_object: str) -> None:
 
 
 def test_cancelled_step_of_a_watch_loses_no_change() -> None:
-    async def main(_: SocketCluster, value: AsyncValue) -> str | None:
+    async def main(_: SocketCluster, value: AsyncStore) -> str | None:
         async with value.watch() as changes:
             task = asyncio.create_task(anext(changes))
             await asyncio.sleep(0)
@@ -230,7 +230,7 @@ def test_cancelled_step_of_a_watch_loses_no_change() -> None:
 
 
 def test_a_closed_value_raises() -> None:
-    async def main(_: SocketCluster, value: AsyncValue) -> None:
+    async def main(_: SocketCluster, value: AsyncStore) -> None:
         await value.close()
         with pytest.raises(ClosedError):
             await value.set("x")
@@ -241,7 +241,7 @@ def test_a_closed_value_raises() -> None:
 def test_closing_makes_a_pending_request_unknown() -> None:
     """A request that was sent may still be chosen after the client has closed."""
 
-    async def main(cluster: SocketCluster, value: AsyncValue) -> object:
+    async def main(cluster: SocketCluster, value: AsyncStore) -> object:
         cluster.servers[A].is_hung = True
         task: asyncio.Task[object] = asyncio.create_task(_as_object(value.execute("SET", "x")))
         await _wait_for_proposal(cluster)

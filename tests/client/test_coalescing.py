@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import pytest
 from tests.client.fake_cluster import DROP_REQUEST, HANG, LOSE_REPLY, A, B, C, SocketCluster
 
-from multipaxos import Value, connect, connect_async
+from multipaxos import Store, connect, connect_async
 from multipaxos.client import (
     Chosen,
     ClientError,
@@ -42,7 +42,7 @@ NOT_INTEGER_ERROR = Failure("ERR value is not an integer or out of range")
 class ThreadedValue:
     """A blocking value whose methods tasks can await: each call is made by a thread of its own."""
 
-    def __init__(self, value: Value) -> None:
+    def __init__(self, value: Store) -> None:
         self.value = value
 
     def __getattr__(self, name: str) -> Callable[..., Any]:

@@ -12,7 +12,7 @@ import pytest
 from tests.atomic.simulated_store import now, run_in_virtual_time
 from tests.client.fake_cluster import ALL_ENDPOINTS, FakeCluster, FakeConnection
 
-from multipaxos import AsyncValue, NotReachableError
+from multipaxos import AsyncStore, NotReachableError
 from multipaxos.client.servers import Servers
 from multipaxos.client.sessions.master_route import MASTER_CONNECT_SECONDS_MAX, MasterRoute
 from multipaxos.client.sessions.pool import SessionPool
@@ -52,7 +52,7 @@ class SlowCluster(FakeCluster):
             clock=now,
             **pool_options,
         )
-        return AsyncValue(pool, timeout_seconds=5)
+        return AsyncStore(pool, timeout_seconds=5)
 
 
 class SlowBackend(AsyncioBackend):

@@ -15,14 +15,14 @@ import pytest
 from tests.client.fake_cluster import SocketCluster
 
 from multipaxos import (
-    AsyncValue,
+    AsyncStore,
     BadArgumentError,
     Failure,
     NotReachableError,
     ReplicatedDict,
+    Store,
     TransactionError,
     UnknownOutcomeError,
-    Value,
     Version,
     connect,
     connect_async,
@@ -57,12 +57,12 @@ def cluster() -> Iterator[SocketCluster]:
 
 
 @pytest.fixture
-def store(cluster: SocketCluster) -> Iterator[Value]:
+def store(cluster: SocketCluster) -> Iterator[Store]:
     with closing(connect(ADDRESSES, open_socket=cluster.connect, timeout_seconds=60)) as store:
         yield store
 
 
-def test_numbers_are_stored_as_their_digits(store: Value) -> None:
+def test_numbers_are_stored_as_their_digits(store: Store) -> None:
     store.set("a", 1)
     store.set_many({"b": 0.1, "c": HTTPStatus.OK})
 
@@ -73,7 +73,7 @@ def test_numbers_are_stored_as_their_digits(store: Value) -> None:
 
 
 @pytest.mark.parametrize("key", ["stock", b"stock"])
-def test_a_transaction_raises_for_a_failed_command(store: Value, key: Any) -> None:
+def test_a_transaction_raises_for_a_failed_command(store: Store, key: Any) -> None:
     store.set(key, 3.0)
 
     with pytest.raises(TransactionError, match=r"command 2 .* integer.* taken effect") as raised:
@@ -91,7 +91,7 @@ def test_a_result_that_was_too_large_to_keep_is_no_failed_command() -> None:
 
 
 def test_errors_about_wrong_calls_name_a_store(store: Any) -> None:
-    async_store: Any = AsyncValue(store._pool, timeout_seconds=1)  # noqa: SLF001
+    async_store: Any = AsyncStore(store._pool, timeout_seconds=1)  # noqa: SLF001
 
     with pytest.raises(AttributeError, match=r"^'Store' object has no attribute 'incr'"):
         store.incr("a")
@@ -102,21 +102,21 @@ def test_errors_about_wrong_calls_name_a_store(store: Any) -> None:
 
 
 @pytest.mark.parametrize("value", [True, None, [1]])
-def test_other_objects_are_refused(store: Value, value: Any) -> None:
+def test_other_objects_are_refused(store: Store, value: Any) -> None:
     with pytest.raises(TypeError):
         store.set("a", value)
 
     assert store.size() == 0
 
 
-def test_calls_without_keys_do_nothing(store: Value) -> None:
+def test_calls_without_keys_do_nothing(store: Store) -> None:
     """Callers can pass on the result of keys() even if it is empty."""
     store.set_many({})
 
     assert (store.delete(), store.exists(), store.get_many()) == (0, 0, [])
 
 
-def test_a_prefix_is_not_a_pattern(store: Value, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_prefix_is_not_a_pattern(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(methods, "KEYS_PER_DELETE", 2)
     store.set_many({"a*/1": "x", "a*/2": "y", "a*/3": "z", "ab/1": "other"})
     store.set(b"\xff/1", b"\xfe")
@@ -128,15 +128,15 @@ def test_a_prefix_is_not_a_pattern(store: Value, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("link", [-1, "5", 1.5, 2**63])
-def test_a_watch_refuses_an_invalid_link(store: Value, link: Any) -> None:
+def test_a_watch_refuses_an_invalid_link(store: Store, link: Any) -> None:
     with pytest.raises(BadArgumentError, match="from_link"):
         store.watch(from_link=link)
 
 
 def test_blocking_and_asyncio_stores_have_the_same_methods() -> None:
     for name in (name for name in vars(AsyncMethods) if not name.startswith("_")):
-        blocking = getattr(Value, name)
-        awaited = getattr(AsyncValue, name)
+        blocking = getattr(Store, name)
+        awaited = getattr(AsyncStore, name)
         assert not inspect.iscoroutinefunction(blocking)
         assert inspect.signature(blocking).parameters == inspect.signature(awaited).parameters
 
@@ -168,7 +168,7 @@ def test_a_configuration_gives_addresses_names_and_the_password(tmp_path: Path) 
         connect("missing.toml")
 
 
-def test_a_replicated_dict_behaves_like_a_dict(store: Value) -> None:
+def test_a_replicated_dict_behaves_like_a_dict(store: Store) -> None:
     store.set("s1/other", "not JSON")
     results = []
     for mapping in (dict[str, Any](), ReplicatedDict(store, "s?/")):
@@ -205,7 +205,7 @@ def test_a_replicated_dict_behaves_like_a_dict(store: Value) -> None:
 
 
 def test_an_atomic_call_of_a_replicated_dict_is_one_request(
-    cluster: SocketCluster, store: Value
+    cluster: SocketCluster, store: Store
 ) -> None:
     shared = ReplicatedDict(store, "dict/")
     calls: list[Callable[[], object]] = [
@@ -224,7 +224,7 @@ def test_an_atomic_call_of_a_replicated_dict_is_one_request(
         assert sum(len(server.received_proposals()) for server in cluster.servers.values()) == count
 
 
-def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:
+def test_a_replicated_dict_names_what_is_not_json(store: Store) -> None:
     shared: Any = ReplicatedDict(store, "dict/")
     store.set("dict/raw", "hello")
 
@@ -237,7 +237,7 @@ def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:
     assert store.keys() == ["dict/raw"]
 
 
-def test_a_replicated_dict_never_converts_a_value_silently(store: Value) -> None:
+def test_a_replicated_dict_never_converts_a_value_silently(store: Store) -> None:
     """JSON would turn other keys into strings."""
     shared = ReplicatedDict(store, "dict/")
 
@@ -265,7 +265,7 @@ def test_an_asyncio_store_has_prefix_calls_but_no_dict(cluster: SocketCluster) -
     asyncio.run(main())
 
 
-def test_a_version_detects_a_change_that_was_reverted(store: Value) -> None:
+def test_a_version_detects_a_change_that_was_reverted(store: Store) -> None:
     store.set("n", 1)
     versions = store.get_versions("n")
     assert store.get_versions("n") == versions
@@ -279,7 +279,7 @@ def test_a_version_detects_a_change_that_was_reverted(store: Value) -> None:
     assert store.transaction(store.get_versions("n"), ("SET", "n", 2)) == [True]
 
 
-def test_the_version_of_a_missing_key_requires_that_it_is_missing(store: Value) -> None:
+def test_the_version_of_a_missing_key_requires_that_it_is_missing(store: Store) -> None:
     """A newly created key has no version stamp either, but must not match."""
     versions = store.get_versions(b"\xff")
     store.set(b"\xff", b"\xfe")

@@ -11,7 +11,7 @@ from tests.client.fake_cluster import HANG, A, SocketCluster
 from tests.client.forked import FORKING_TEST_MARKS, run_in_child
 from typing_extensions import override
 
-from multipaxos import Value, connect
+from multipaxos import Store, connect
 from multipaxos.client import Client, ClosedError, NotReachableError
 from multipaxos.client.sessions.pool import SessionPool
 
@@ -33,7 +33,7 @@ class ParentOnlyCluster(SocketCluster):
 
 
 @contextmanager
-def connected_cluster(**options: Any) -> Iterator[tuple[ParentOnlyCluster, Value]]:
+def connected_cluster(**options: Any) -> Iterator[tuple[ParentOnlyCluster, Store]]:
     """Yield a fake cluster, and a client that is connected to it."""
     servers = ParentOnlyCluster(A)
     with connect("a:1", open_socket=servers.connect, **options) as value:

@@ -17,7 +17,7 @@ from tests.client.fake_cluster import (
     make_session,
 )
 
-from multipaxos import Value, connect
+from multipaxos import Store, connect
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client import CommandError, OtherServerError, RefusedError
 from multipaxos.client.member_list import Member, MemberList
@@ -175,7 +175,7 @@ def cluster() -> Iterator[SocketCluster]:
 
 
 @pytest.fixture
-def value(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Value]:
+def value(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
     """Yield a client with a short timeout for probing members, and a long one for requests."""
     monkeypatch.setattr(
         "multipaxos.client.sessions.reconfiguration.PROBE_TIMEOUT_SECONDS_MAX", 0.25
@@ -184,7 +184,7 @@ def value(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[V
         yield value
 
 
-def test_members_and_rules_can_be_read_and_changed(value: Value) -> None:
+def test_members_and_rules_can_be_read_and_changed(value: Store) -> None:
     assert value.add_member("d", peer="d:9", client="d:4") == 1
     assert [(m.uid, m.votes) for m in value.members()] == [
         ("a", True),
@@ -204,7 +204,7 @@ def test_members_and_rules_can_be_read_and_changed(value: Value) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("force", [False, True])
-def test_a_second_change_is_refused_until_the_first_is_over(value: Value, force: bool) -> None:
+def test_a_second_change_is_refused_until_the_first_is_over(value: Store, force: bool) -> None:
     """Together, two changes could leave fewer voters than either operator intended."""
     options: dict[str, Any] = {"peer": "f:9", "client": "f:4", "force": force}
     value.replace_member("b", "e", peer="e:9", client="e:4")
@@ -223,7 +223,7 @@ def test_a_second_change_is_refused_until_the_first_is_over(value: Value, force:
     assert [member.uid for member in value.members()] == ["a", "b"]
 
 
-def test_an_invalid_change_is_refused_with_the_reason(value: Value) -> None:
+def test_an_invalid_change_is_refused_with_the_reason(value: Store) -> None:
     with pytest.raises(CommandError, match="there is no member x: the members are a, b, c"):
         value.remove_member("x")
     with pytest.raises(CommandError, match="a is a member already"):
@@ -231,7 +231,7 @@ def test_an_invalid_change_is_refused_with_the_reason(value: Value) -> None:
 
 
 def test_a_change_that_would_lose_the_quorum_is_refused(
-    cluster: SocketCluster, value: Value
+    cluster: SocketCluster, value: Store
 ) -> None:
     cluster.kill(C)
 
@@ -244,7 +244,7 @@ def test_a_change_that_would_lose_the_quorum_is_refused(
     assert [member.uid for member in value.members()] == ["a", "b"]
 
 
-def test_force_skips_the_quorum_check(cluster: SocketCluster, value: Value) -> None:
+def test_force_skips_the_quorum_check(cluster: SocketCluster, value: Store) -> None:
     cluster.kill(C)
 
     value.remove_member("b", force=True)
@@ -255,7 +255,7 @@ def test_force_skips_the_quorum_check(cluster: SocketCluster, value: Value) -> N
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["lost state", "behind"])
 def test_member_that_cannot_vote_does_not_count(
-    cluster: SocketCluster, value: Value, fault: str
+    cluster: SocketCluster, value: Store, fault: str
 ) -> None:
     if fault == "lost state":
         cluster.members_without_state.add("c")

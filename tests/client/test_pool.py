@@ -9,7 +9,7 @@ import pytest
 from tests.client.fake_cluster import A, SocketCluster
 from tests.client.test_async_value import run_with_cluster
 
-from multipaxos import AsyncValue, ClosedError, NotReachableError, connect
+from multipaxos import AsyncStore, ClosedError, NotReachableError, connect
 from multipaxos.client.sessions import pool
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.sessions.session import ClientSession
@@ -22,12 +22,12 @@ def _few_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "SESSIONS_MAX", 2)
 
 
-def pool_of(value: AsyncValue) -> SessionPool:
+def pool_of(value: AsyncStore) -> SessionPool:
     return value._pool  # noqa: SLF001 - inspects the pool
 
 
 async def occupy_all_sessions(
-    value: AsyncValue,
+    value: AsyncStore,
 ) -> tuple[asyncio.Event, asyncio.Future[list[None]]]:
     """Keep all sessions busy until the returned event is set."""
     done = asyncio.Event()
@@ -43,7 +43,7 @@ async def occupy_all_sessions(
 def test_many_tasks_share_the_connections() -> None:
     """Each call has its own timeout, which keeps it from being batched with the others."""
 
-    async def main(_: SocketCluster, value: AsyncValue) -> None:
+    async def main(_: SocketCluster, value: AsyncStore) -> None:
         calls = [value.call("INCR", "n", timeout_seconds=100) for _ in range(50)]
 
         assert sorted(await asyncio.gather(*calls)) == list(range(1, 51))
@@ -65,7 +65,7 @@ def test_many_threads_share_the_connections() -> None:
 def test_the_earliest_deadline_goes_first_and_a_cancelled_call_takes_nothing() -> None:
     """The renewal of a short lease must not wait behind many other calls."""
 
-    async def main(_: SocketCluster, value: AsyncValue) -> None:
+    async def main(_: SocketCluster, value: AsyncStore) -> None:
         order: list[float] = []
 
         async def record_deadline(_: ClientSession, *, deadline: float) -> None:
@@ -92,7 +92,7 @@ def test_the_earliest_deadline_goes_first_and_a_cancelled_call_takes_nothing() -
 
 
 def test_a_call_that_gets_no_session_is_reported_as_not_sent() -> None:
-    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+    async def main(cluster: SocketCluster, value: AsyncStore) -> None:
         done, holders = await occupy_all_sessions(value)
 
         with pytest.raises(NotReachableError, match="all 2 connections"):
@@ -114,7 +114,7 @@ def test_a_call_that_gets_no_session_is_reported_as_not_sent() -> None:
 def test_a_session_dropped_by_an_interrupt_frees_its_pool_slot() -> None:
     """KeyboardInterrupt may be raised between any two steps of the pool."""
 
-    async def main(_: SocketCluster, value: AsyncValue) -> None:
+    async def main(_: SocketCluster, value: AsyncStore) -> None:
         for number in range(5):
             await value.set(str(number))
             pool_of(value).idle.pop().backend.close()

@@ -1,4 +1,4 @@
-"""Tests ``Value``, the blocking client: its methods, threads, watches and closing."""
+"""Tests ``Store``, the blocking client: its methods, threads, watches and closing."""
 
 import gc
 import socket
@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from tests.client.fake_cluster import DROP_REQUEST, LOSE_REPLY, A, B, C, SocketCluster
 
-from multipaxos import Value, connect
+from multipaxos import Store, connect
 from multipaxos.client import (
     AuthenticationError,
     BadArgumentError,
@@ -35,7 +35,7 @@ from multipaxos.machines.state_machine import Failure
 ADDRESSES = "a:1,b:2,c:3"
 
 
-def _connect(cluster: SocketCluster, **options: Any) -> Value:
+def _connect(cluster: SocketCluster, **options: Any) -> Store:
     return connect(ADDRESSES, open_socket=cluster.connect, **options)
 
 
@@ -48,13 +48,13 @@ def cluster() -> Iterator[SocketCluster]:
 
 
 @pytest.fixture
-def value(cluster: SocketCluster) -> Iterator[Value]:
+def value(cluster: SocketCluster) -> Iterator[Store]:
     with _connect(cluster) as value:
         yield value
 
 
 @pytest.fixture
-def dictionary() -> Iterator[Value]:
+def dictionary() -> Iterator[Store]:
     """Yield a client of a key-value store on three servers."""
     cluster = SocketCluster(A, B, C, machine=Dictionary())
     with _connect(cluster) as value:
@@ -62,7 +62,7 @@ def dictionary() -> Iterator[Value]:
     cluster.close()
 
 
-def test_register_is_set_and_read(value: Value) -> None:
+def test_register_is_set_and_read(value: Store) -> None:
     assert value.get() is None
     assert value.set("hé")
     assert value.get() == "hé"
@@ -72,7 +72,7 @@ def test_register_is_set_and_read(value: Value) -> None:
     assert value.status()["uid"] == "a"
 
 
-def test_dictionary_has_the_methods_with_keys(dictionary: Value) -> None:
+def test_dictionary_has_the_methods_with_keys(dictionary: Store) -> None:
     assert dictionary.set("k", "v")
     assert not dictionary.set("k", "w", nx=True)
     assert not dictionary.set("j", "w", xx=True)
@@ -91,7 +91,7 @@ def test_dictionary_has_the_methods_with_keys(dictionary: Value) -> None:
         dictionary.get()
 
 
-def test_a_lost_connection_is_retried_transparently(cluster: SocketCluster, value: Value) -> None:
+def test_a_lost_connection_is_retried_transparently(cluster: SocketCluster, value: Store) -> None:
     cluster.servers[A].scripted_replies.extend([LOSE_REPLY])
     cluster.servers[B].scripted_replies.extend([DROP_REQUEST])
 
@@ -99,7 +99,7 @@ def test_a_lost_connection_is_retried_transparently(cluster: SocketCluster, valu
     assert len(list(cluster.changes())) == 1
 
 
-def test_threads_share_a_value(dictionary: Value) -> None:
+def test_threads_share_a_value(dictionary: Store) -> None:
     """Each request in flight has its own id, so none is mistaken for a retry."""
     barrier = threading.Barrier(8)
 
@@ -117,14 +117,14 @@ def test_threads_share_a_value(dictionary: Value) -> None:
     assert dictionary.get("n") == "200"
 
 
-def test_one_thread_keeps_one_client_id(cluster: SocketCluster, value: Value) -> None:
+def test_one_thread_keeps_one_client_id(cluster: SocketCluster, value: Store) -> None:
     for text in ("x", "y", "z"):
         value.set(text)
 
     assert len({proposal[0] for proposal in cluster.servers[A].received_proposals()}) == 1
 
 
-def test_outcomes_without_a_result_are_errors(cluster: SocketCluster, value: Value) -> None:
+def test_outcomes_without_a_result_are_errors(cluster: SocketCluster, value: Store) -> None:
     cluster.servers[A].scripted_replies.append(b"-REFUSED the value is too large\r\n")
     with pytest.raises(RefusedError, match="too large"):
         value.set("x")
@@ -168,7 +168,7 @@ def test_connect_fails_early_on_a_bad_argument_or_password(cluster: SocketCluste
         _connect(cluster, timeout_seconds=0.05)
 
 
-def test_a_watch_reports_only_later_changes(value: Value) -> None:
+def test_a_watch_reports_only_later_changes(value: Store) -> None:
     value.set("before")
     with value.watch() as changes:
         value.set("x")
@@ -179,7 +179,7 @@ def test_a_watch_reports_only_later_changes(value: Value) -> None:
 
 
 def test_only_a_watch_from_a_link_is_opened_in_an_outage(
-    cluster: SocketCluster, value: Value
+    cluster: SocketCluster, value: Store
 ) -> None:
     """Without a starting link, the watch must first ask a server for the current link."""
     value.set("x")
@@ -195,7 +195,7 @@ def test_only_a_watch_from_a_link_is_opened_in_an_outage(
         assert next(changes).value == "x"
 
 
-def test_a_watch_continues_at_another_server(cluster: SocketCluster, value: Value) -> None:
+def test_a_watch_continues_at_another_server(cluster: SocketCluster, value: Store) -> None:
     with value.watch() as changes:
         value.set("x")
         assert next(changes).value == "x"
@@ -205,7 +205,7 @@ def test_a_watch_continues_at_another_server(cluster: SocketCluster, value: Valu
         assert next(changes).value == "y"
 
 
-def test_a_watch_knows_its_chain_before_it_is_read(cluster: SocketCluster, value: Value) -> None:
+def test_a_watch_knows_its_chain_before_it_is_read(cluster: SocketCluster, value: Store) -> None:
     """The watch's starting link means nothing to servers that were wiped meanwhile."""
     cluster.set_members(A, B, C)
     # A watch is a stream of changes; `chain` is the id of the replicated log.
@@ -218,7 +218,7 @@ def test_a_watch_knows_its_chain_before_it_is_read(cluster: SocketCluster, value
 
 
 @pytest.mark.parametrize("closed_object", ["watch", "value"])
-def test_close_from_another_thread_ends_a_watch(value: Value, closed_object: str) -> None:
+def test_close_from_another_thread_ends_a_watch(value: Store, closed_object: str) -> None:
     changes = value.watch()
     value.set("x")
     seen = []
@@ -239,7 +239,7 @@ def test_close_from_another_thread_ends_a_watch(value: Value, closed_object: str
     assert list(changes) == []
 
 
-def test_an_unreferenced_watch_releases_its_connection(value: Value) -> None:
+def test_an_unreferenced_watch_releases_its_connection(value: Store) -> None:
     value.set("x")
     backends = value._pool.backends  # noqa: SLF001 - inspects the pool
 
@@ -352,7 +352,7 @@ def test_a_wrong_server_is_not_final_while_others_are_down(cluster: SocketCluste
         _connect(cluster, identities=IDENTITIES, timeout_seconds=0.2)
 
 
-def test_bytes_in_give_bytes_out(dictionary: Value) -> None:
+def test_bytes_in_give_bytes_out(dictionary: Store) -> None:
     assert dictionary.set(b"\xffkey", b"\x80\0\r\n")
     assert dictionary.set("text", "é")
 
@@ -367,7 +367,7 @@ def test_bytes_in_give_bytes_out(dictionary: Value) -> None:
     assert dictionary.call("SET", "text", b"\xfe", "GET") == b"x"
 
 
-def test_a_watch_on_a_bytes_key_reports_bytes(dictionary: Value) -> None:
+def test_a_watch_on_a_bytes_key_reports_bytes(dictionary: Store) -> None:
     with dictionary.watch(b"\xff") as changes:
         dictionary.set(b"\xff", b"\xfe")
         change = next(changes)
@@ -375,7 +375,7 @@ def test_a_watch_on_a_bytes_key_reports_bytes(dictionary: Value) -> None:
     assert (change.key, change.value) == (b"\xff", b"\xfe")
 
 
-def test_a_transaction_is_atomic(dictionary: Value) -> None:
+def test_a_transaction_is_atomic(dictionary: Store) -> None:
     commands = (("INCR", "n"), (b"SET", b"k", b"\xff"))
 
     # The first argument has the values that keys must have for the transaction to run.
@@ -399,7 +399,7 @@ def test_one_call_may_have_a_shorter_timeout(cluster: SocketCluster) -> None:
             assert isinstance(value.execute("GET", timeout_seconds=0.05), Unknown)
 
 
-def test_a_watch_continues_after_a_timeout(value: Value) -> None:
+def test_a_watch_continues_after_a_timeout(value: Store) -> None:
     with value.watch() as changes:
         for number, seconds in enumerate((1e-9, 1e-3, 0.05)):
             assert changes.next(seconds) is None

@@ -12,7 +12,7 @@ import pytest
 from tests.client.fake_cluster import A, SocketCluster
 from tests.client.test_async_value import run_with_cluster
 
-from multipaxos import AsyncValue, Change, MissedChangesError, connect
+from multipaxos import AsyncStore, Change, MissedChangesError, connect
 from multipaxos.client import AsyncWatch, ClosedError, RefusedError
 from multipaxos.client.multiplexing import watch_streams
 from multipaxos.client.multiplexing.watch_streams import DEDICATED_STREAMS_MAX
@@ -25,7 +25,7 @@ async def next_change(watch: AsyncWatch) -> Change:
 
 
 def test_hundreds_of_watches_need_a_few_connections() -> None:
-    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+    async def main(cluster: SocketCluster, value: AsyncStore) -> None:
         keys = [f"key/{number}" for number in range(300)]
         watches = await asyncio.gather(*(value.watch(key).__aenter__() for key in keys))
         changes = asyncio.gather(*map(next_change, watches))
@@ -50,7 +50,7 @@ def test_each_watch_gets_its_changes_whatever_the_others_do(
     rng = Random(seed)
     keys = ["a/1", "a/2", "a/22", "b/1", "c"]
 
-    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+    async def main(cluster: SocketCluster, value: AsyncStore) -> None:
         written = [(rng.choice(keys), str(number)) for number in range(60)]
         first_link = len(cluster.links)
 
@@ -105,7 +105,7 @@ def test_only_watches_without_permission_are_refused(
     targets = [{"key": key} for key in keys] + [{"prefix": prefix} for prefix in ("", "a/", *keys)]
     Random(seed).shuffle(targets)
 
-    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+    async def main(cluster: SocketCluster, value: AsyncStore) -> None:
         for server in cluster.servers.values():
             server.readable_prefixes = readable
         watches = [value.watch(**target, from_link=len(cluster.links)) for target in targets]
@@ -123,7 +123,7 @@ def test_only_watches_without_permission_are_refused(
 
 @pytest.mark.parametrize("target", [{"key": "a/1"}, {"prefix": "a/"}, {}])
 def test_a_watch_that_has_missed_changes_raises(target: dict[str, Any]) -> None:
-    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+    async def main(cluster: SocketCluster, value: AsyncStore) -> None:
         for number in range(3):
             await value.set("a/1", number)
         for server in cluster.servers.values():
@@ -140,7 +140,7 @@ def test_a_watch_that_has_missed_changes_raises(target: dict[str, Any]) -> None:
 
 
 def test_a_gap_is_reported_only_to_the_watches_that_fell_into_it() -> None:
-    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+    async def main(cluster: SocketCluster, value: AsyncStore) -> None:
         keys = [f"key/{number}" for number in range(DEDICATED_STREAMS_MAX + 4)]
         await value.set_many({key: key for key in keys})
         for _ in range(3):
@@ -182,7 +182,7 @@ def test_dropped_watches_leave_nothing_in_a_shared_stream(monkeypatch: pytest.Mo
     """A program may watch another key for each job, and never close a watch."""
     monkeypatch.setattr(watch_streams, "DEDICATED_STREAMS_MAX", 0)
 
-    async def main(_: SocketCluster, value: AsyncValue) -> None:
+    async def main(_: SocketCluster, value: AsyncStore) -> None:
         async with value.watch(prefix="job/"):
             for number in range(50):
                 await value.watch(f"job/{number}").__aenter__()
@@ -197,7 +197,7 @@ def test_dropped_watches_leave_nothing_in_a_shared_stream(monkeypatch: pytest.Mo
 def test_a_dropped_watch_closes_its_connection_under_asyncio() -> None:
     """Older Pythons leave a StreamWriter open that nobody closed, and newer ones warn."""
 
-    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+    async def main(cluster: SocketCluster, value: AsyncStore) -> None:
         watch = await value.watch("key").__aenter__()
         await value.set("key", "x")
         await anext(watch)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
 
-from multipaxos import AsyncValue, Value, connect, connect_async
+from multipaxos import AsyncStore, Store, connect, connect_async
 from multipaxos.client import Chosen, StaleValue
 from multipaxos.instruments.cli.server_harness import wait_until
 
@@ -19,7 +19,7 @@ CALLERS = 64
 INCREMENTS_PER_CALLER = 20
 
 
-def _connect(cluster: LiveCluster) -> Value:
+def _connect(cluster: LiveCluster) -> Store:
     return connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX)
 
 
@@ -101,7 +101,7 @@ def test_a_failover_applies_each_coalesced_call_once(
         sums: list[int] = []
         halfway = asyncio.Event()
 
-        async def increment(store: AsyncValue) -> None:
+        async def increment(store: AsyncStore) -> None:
             for _ in range(INCREMENTS_PER_CALLER):
                 sums.append(await store.increment("n"))
                 if len(sums) >= CALLERS * INCREMENTS_PER_CALLER // 2:

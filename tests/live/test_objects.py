@@ -73,11 +73,11 @@ asyncio.run(main())
 """
 
 TYPE_CHECKED_PROGRAM = """
-from multipaxos import AsyncValue, BlockingReplicatedValue, ReplicatedDict, Value
+from multipaxos import AsyncStore, BlockingReplicatedValue, ReplicatedDict, Store
 
 BlockingReplicatedValue("A", mastre=True)  # type: ignore[call-arg]
 
-async def use(store: Value, other: AsyncValue) -> None:
+async def use(store: Store, other: AsyncStore) -> None:
     counts = ReplicatedDict(store, "dict/", type=list[int])
     plain: ReplicatedDict = ReplicatedDict(store, "dict/")
     ReplicatedDict(store, "dict/")["a"] = plain["a"] = counts["a"] = [1]

@@ -20,7 +20,7 @@ from tests.client.forked import FORKING_TEST_MARKS, run_in_child
 from tests.live.test_embedding import make_config
 from tests.live.test_upgrade import RELEASE_0_2_COMMIT, source_at_commit
 
-from multipaxos import BlockingReplicatedValue, Value, connect, connect_async
+from multipaxos import BlockingReplicatedValue, Store, connect, connect_async
 from multipaxos.client import ClosedError
 from multipaxos.recipes import (
     AsyncConfiguration,
@@ -91,7 +91,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
 
 
 @pytest.fixture
-def store(cluster: LiveCluster) -> Iterator[Value]:
+def store(cluster: LiveCluster) -> Iterator[Store]:
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         yield store
 
@@ -125,7 +125,7 @@ def legacy_client(cluster: LiveCluster) -> Iterator[LegacyClient]:
 
 
 def test_an_older_and_a_newer_library_never_hold_a_lock_together(
-    store: Value, legacy_client: LegacyClient
+    store: Store, legacy_client: LegacyClient
 ) -> None:
     lock = Lock(store, key="job", lease_seconds=LONG_LEASE_SECONDS)
     # The token is the lock's fencing token.
@@ -144,7 +144,7 @@ def test_an_older_and_a_newer_library_never_hold_a_lock_together(
 
 
 def test_an_older_writer_stays_out_while_a_reader_holds_the_lock(
-    store: Value, legacy_client: LegacyClient
+    store: Store, legacy_client: LegacyClient
 ) -> None:
     """Release 0.2 has no read locks."""
     with ReadLock(store, key="job", lease_seconds=LONG_LEASE_SECONDS):
@@ -154,7 +154,7 @@ def test_an_older_writer_stays_out_while_a_reader_holds_the_lock(
 
 
 def test_an_unrenewed_legacy_lock_is_taken_only_after_older_lease_seconds(
-    store: Value, legacy_client: LegacyClient
+    store: Store, legacy_client: LegacyClient
 ) -> None:
     legacy_client("(silent := Lock(store, key='silent', lease_seconds=0.1)).acquire()")
     # Release 0.2 stores no lease duration, so older_lease_seconds says how long to assume.
@@ -167,7 +167,7 @@ def test_an_unrenewed_legacy_lock_is_taken_only_after_older_lease_seconds(
 
 
 def test_elections_semaphores_parties_and_queues_work_across_releases(
-    store: Value, legacy_client: LegacyClient
+    store: Store, legacy_client: LegacyClient
 ) -> None:
     legacy_client(
         "election.campaign(), semaphore.acquire(), party.join(), queue.put('a'), queue.put('b')"
@@ -198,7 +198,7 @@ def test_elections_semaphores_parties_and_queues_work_across_releases(
 
 
 def test_scripts_keep_keys_attached_to_a_session_and_flushall_revokes_them(
-    store: Value, cluster: LiveCluster
+    store: Store, cluster: LiveCluster
 ) -> None:
     """Lua scripts work on copies of the keys, which must preserve the attachment."""
     with (
@@ -261,7 +261,7 @@ def test_an_asyncio_job_is_cancelled_when_its_lock_is_lost(cluster: LiveCluster)
     asyncio.run(main())
 
 
-def test_a_configuration_keeps_updating_in_a_forked_process(store: Value) -> None:
+def test_a_configuration_keeps_updating_in_a_forked_process(store: Store) -> None:
     changes: SimpleQueue[object] = SimpleQueue()
 
     def check() -> None:

@@ -30,7 +30,7 @@ from redis.retry import Retry
 from redis.sentinel import Sentinel
 
 from multipaxos import connect as connect_to
-from multipaxos.client.value import Value
+from multipaxos.client.value import Store
 from multipaxos.front_end.port.file_limit import allowed_connections
 from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.machines import pipelines
@@ -103,7 +103,7 @@ def redis_client(cluster: LiveCluster, uid: str, **options: Any) -> "redis.Redis
     return redis.Redis(port=client_port(cluster, uid), decode_responses=True, **options)
 
 
-def multipaxos_client(cluster: LiveCluster) -> Value:
+def multipaxos_client(cluster: LiveCluster) -> Store:
     return connect_to([f"127.0.0.1:{client_port(cluster, uid)}" for uid in UIDS])
 
 

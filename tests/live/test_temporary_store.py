@@ -14,7 +14,7 @@ from multipaxos import (
     BlockingReplicatedValue,
     NotReachableError,
     NotStartedError,
-    Value,
+    Store,
     connect,
     testing,
 )
@@ -25,7 +25,7 @@ from multipaxos.testing import temporary_store
 pytestmark = pytest.mark.live
 
 
-def test_the_fixture_is_a_real_server(multipaxos_store: Value) -> None:
+def test_the_fixture_is_a_real_server(multipaxos_store: Store) -> None:
     with (
         Lock(multipaxos_store, key="job"),
         redis.Redis.from_url(f"redis://{multipaxos_store.addresses[0]}") as other,

@@ -19,7 +19,7 @@ from harness.virtual.users import make_user
 
 from multipaxos import ReplicatedDict, connect, connect_async
 from multipaxos.cli import main
-from multipaxos.client import AuthenticationError, RefusedError, Value
+from multipaxos.client import AuthenticationError, RefusedError, Store
 from multipaxos.client.multiplexing.watch_streams import DEDICATED_STREAMS_MAX
 from multipaxos.configuration.user_editions import with_new_stamp
 from multipaxos.configuration.users import Users, format_users_file, users_digest
@@ -55,7 +55,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
         stop_and_check_servers(cluster.all_processes)
 
 
-def log_in(cluster: LiveCluster, name: str) -> Value:
+def log_in(cluster: LiveCluster, name: str) -> Store:
     return connect(cluster.addresses, user=name, password="pw", timeout_seconds=WAIT_SECONDS_MAX)
 
 

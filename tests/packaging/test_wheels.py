@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 from packaging.requirements import Requirement
 
-from multipaxos import Value
+from multipaxos import Store
 
 ROOT = Path(__file__).parents[2]
 STANDALONE = ROOT / "packaging" / "composable-paxos"
@@ -138,7 +138,7 @@ def test_importing_it_loads_only_the_standard_library(python: Path) -> None:
 
 @pytest.mark.live
 def test_the_client_needs_only_what_it_declares(
-    multipaxos_store: Value, client_wheel: Path, tmp_path: Path
+    multipaxos_store: Store, client_wheel: Path, tmp_path: Path
 ) -> None:
     packages = tmp_path / "packages"
     zipfile.ZipFile(client_wheel).extractall(packages)

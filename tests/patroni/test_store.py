@@ -11,7 +11,7 @@ from patroni.exceptions import DCSError
 from patroni.postgresql.mpp import get_mpp
 from tests.client.fake_cluster import LOSE_REPLY, SocketCluster
 
-from multipaxos import Change, UnknownOutcomeError, Value, connect
+from multipaxos import Change, Store, UnknownOutcomeError, connect
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.patroni import config_section
 from multipaxos.patroni.connection import Connection
@@ -31,7 +31,7 @@ def cluster() -> Iterator[SocketCluster]:
 
 
 @pytest.fixture
-def store(cluster: SocketCluster) -> Iterator[Value]:
+def store(cluster: SocketCluster) -> Iterator[Store]:
     with connect(ADDRESS, open_socket=cluster.connect, timeout_seconds=60) as store:
         yield store
 
@@ -53,7 +53,7 @@ def make_dcs(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterato
         dcs._connection.close()  # noqa: SLF001 - Patroni never closes its store
 
 
-def test_only_one_patroni_holds_the_leader_key(make_dcs: DcsFactory, store: Value) -> None:
+def test_only_one_patroni_holds_the_leader_key(make_dcs: DcsFactory, store: Store) -> None:
     a = make_dcs("a")
     b = make_dcs("b")
 
@@ -72,7 +72,7 @@ def test_only_one_patroni_holds_the_leader_key(make_dcs: DcsFactory, store: Valu
 
 
 def test_a_leader_renews_a_key_that_expired_and_is_still_free(
-    make_dcs: DcsFactory, store: Value
+    make_dcs: DcsFactory, store: Store
 ) -> None:
     """The leader need not demote itself after a long outage in which nobody else took over."""
     a = make_dcs("a")
@@ -128,7 +128,7 @@ def test_a_coordinator_reads_all_groups(make_dcs: DcsFactory) -> None:
     ],
 )
 def test_a_versioned_write_fails_after_a_change_that_was_undone(
-    make_dcs: DcsFactory, store: Value, key: str, write: Callable[[Any, Any], Any]
+    make_dcs: DcsFactory, store: Store, key: str, write: Callable[[Any, Any], Any]
 ) -> None:
     a = make_dcs("a")
     value = json.dumps({"leader": "a"})
@@ -215,7 +215,7 @@ def test_a_claim_to_bootstrap_whose_outcome_is_unknown_blocks_nothing(
     """Otherwise all nodes would wait for a node that believes it has lost the race."""
     a = make_dcs("a")
     b = make_dcs("b")
-    transaction = Value.transaction
+    transaction = Store.transaction
 
     def unanswered(*arguments: Any, **options: Any) -> None:
         if was_applied:
@@ -223,7 +223,7 @@ def test_a_claim_to_bootstrap_whose_outcome_is_unknown_blocks_nothing(
         raise UnknownOutcomeError("no answer in time")
 
     with monkeypatch.context() as patch:
-        patch.setattr(Value, "transaction", unanswered)
+        patch.setattr(Store, "transaction", unanswered)
         assert not a.initialize()
     assert b.initialize() is not was_applied
     a = make_dcs("a") if restarts else a
@@ -253,7 +253,7 @@ def test_the_last_patroni_to_stop_does_not_wait_long_for_a_majority() -> None:
     """Patroni makes three calls at shutdown, which may take half a retry_timeout in total."""
     timeouts = []
 
-    def unanswered(*, timeout_seconds: float) -> Value:
+    def unanswered(*, timeout_seconds: float) -> Store:
         timeouts.append(timeout_seconds)
         raise UnknownOutcomeError("no majority")
 

@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from tests.recipes.test_threads import store
 
-from multipaxos import ReplicatedDict, Value
+from multipaxos import ReplicatedDict, Store
 from multipaxos.recipes import AsyncConfiguration, Configuration
 
 __all__ = ["store"]
 
 
-def test_json_mode_reads_what_a_replicated_dict_has_stored(store: Value) -> None:
+def test_json_mode_reads_what_a_replicated_dict_has_stored(store: Store) -> None:
     flags = ReplicatedDict(store, "flags/")
     flags["dark"] = False
     changes: SimpleQueue[Any] = SimpleQueue()
@@ -31,7 +31,7 @@ def test_json_mode_reads_what_a_replicated_dict_has_stored(store: Value) -> None
             config["raw"]
 
 
-def test_a_configuration_must_be_told_how_its_settings_are_stored(store: Value) -> None:
+def test_a_configuration_must_be_told_how_its_settings_are_stored(store: Store) -> None:
     ReplicatedDict(store, "flags/")["dark"] = False
 
     with pytest.raises(TypeError, match=r"type=bool.* json=False for plain text"):
@@ -65,7 +65,7 @@ class Plan:
     features: list[str]
 
 
-def test_a_typed_configuration_gives_each_reader_its_own_object(store: Value) -> None:
+def test_a_typed_configuration_gives_each_reader_its_own_object(store: Store) -> None:
     plans = ReplicatedDict(store, "plans/", type=Plan)
     plans["free"] = Plan(0, [])
     changes: SimpleQueue[Any] = SimpleQueue()
@@ -95,7 +95,7 @@ def test_an_object_from_a_typed_configuration_keeps_its_unknown_fields(store):
     assert untyped.get("b")["name"] == "a"
 
 
-def test_type_cannot_be_combined_with_json_false(store: Value) -> None:
+def test_type_cannot_be_combined_with_json_false(store: Store) -> None:
     with pytest.raises(ValueError, match="leave out json=False"):
         Configuration(store, "plans/", type=Plan, json=False)
 

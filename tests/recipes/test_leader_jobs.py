@@ -14,7 +14,7 @@ from tests.client.forked import FORKING_TEST_MARKS, run_in_child
 from tests.recipes.simulation import RecipeSimulation
 from tests.recipes.test_threads import LONG_SECONDS, join_recipe_threads, store
 
-from multipaxos import ClosedError, Value, connect_async
+from multipaxos import ClosedError, Store, connect_async
 from multipaxos.recipes import AsyncElection, Election, Session, election
 
 __all__ = ["store"]
@@ -92,7 +92,7 @@ def test_a_process_that_lost_its_term_waits_for_its_own_job(simulation: RecipeSi
 
 
 @pytest.fixture
-def leader(store: Value, monkeypatch: pytest.MonkeyPatch) -> Iterator[Election]:
+def leader(store: Store, monkeypatch: pytest.MonkeyPatch) -> Iterator[Election]:
     """Yield an election that does not pause between its terms."""
     monkeypatch.setattr(election, "CAMPAIGN_PAUSE_SECONDS", 0)
     before = set(threading.enumerate())
@@ -137,7 +137,7 @@ def test_an_election_has_one_job_and_a_forked_child_has_none(leader: Election) -
 
 
 @pytest.mark.usefixtures("leader")
-def test_a_job_stops_when_its_session_closes(store: Value) -> None:
+def test_a_job_stops_when_its_session_closes(store: Store) -> None:
     events: SimpleQueue[threading.Event] = SimpleQueue()
     with Session(store, lease_seconds=LONG_SECONDS) as session:
         leader = Election(session, key="job")
@@ -151,7 +151,7 @@ def test_a_job_stops_when_its_session_closes(store: Value) -> None:
 @pytest.mark.parametrize("withdraw", [Election.stop, Election.resign])
 @pytest.mark.parametrize("wait", [Election.campaign, Election.__enter__])
 def test_another_thread_withdraws_a_waiting_candidate(
-    store: Value, leader: Election, wait: Any, withdraw: Any
+    store: Store, leader: Election, wait: Any, withdraw: Any
 ) -> None:
     leader.campaign()
     waiter = Election(store, key="job", name="bob", lease_seconds=LONG_SECONDS)

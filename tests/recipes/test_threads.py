@@ -16,7 +16,7 @@ import pytest
 from tests.client.fake_cluster import SocketCluster
 from tests.client.forked import FORKING_TEST_MARKS, run_in_child
 
-from multipaxos import Value, connect, recipes
+from multipaxos import Store, connect, recipes
 from multipaxos.client import ClosedError, Watch
 from multipaxos.embedding.event_loop import NotRunningError
 from multipaxos.recipes import (
@@ -48,7 +48,7 @@ LONG_SECONDS = 3600.0
 
 
 @pytest.fixture
-def store() -> Iterator[Value]:
+def store() -> Iterator[Store]:
     """Yield a blocking client of a server in which no time passes."""
     endpoint = ("10.0.0.1", 7001)
     cluster = SocketCluster(endpoint)
@@ -66,7 +66,7 @@ def join_recipe_threads(before: set[threading.Thread]) -> None:
 
 
 @pytest.mark.parametrize("module", [configuration, counter, election, groups, lock, queue, session])
-def test_docstring_examples_pass(module: ModuleType, store: Value) -> None:
+def test_docstring_examples_pass(module: ModuleType, store: Store) -> None:
     linecache.clearcache()  # For each example, doctest looks at every file in it.
     failed, tried = doctest.testmod(module, extraglobs={**vars(recipes), "store": store})
 
@@ -97,7 +97,7 @@ def test_docstring_examples_pass(module: ModuleType, store: Value) -> None:
         (AsyncLock, "this store blocks: use Lock instead of AsyncLock"),
     ],
 )
-def test_a_bad_argument_is_named(store: Value, make: Callable[[Value], Any], message: str) -> None:
+def test_a_bad_argument_is_named(store: Store, make: Callable[[Store], Any], message: str) -> None:
     with pytest.raises((TypeError, ValueError), match=message):
         make(store)
 
@@ -114,7 +114,7 @@ def test_a_bad_argument_is_named(store: Value, make: Callable[[Value], Any], mes
     ],
 )
 def test_threads_that_share_an_object_enter_one_at_a_time(
-    store: Value, make: Callable[[Value], Any]
+    store: Store, make: Callable[[Store], Any]
 ) -> None:
     """No lease expires here, so the waiters must be woken by their watches."""
     shared = make(store)
@@ -135,13 +135,13 @@ def test_threads_that_share_an_object_enter_one_at_a_time(
     join_recipe_threads(before)
 
 
-def test_a_waiter_gives_up_after_its_timeout(store: Value) -> None:
+def test_a_waiter_gives_up_after_its_timeout(store: Store) -> None:
     with Lock(store, key="job", lease_seconds=LONG_SECONDS):
         assert not Lock(store, key="job", lease_seconds=LONG_SECONDS).acquire(timeout_seconds=0.05)
 
 
 def test_an_interrupted_waiter_has_left_the_wait_queue_when_its_call_raises(
-    store: Value, monkeypatch: pytest.MonkeyPatch
+    store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The interrupted program may exit at once."""
 
@@ -157,7 +157,7 @@ def test_an_interrupted_waiter_has_left_the_wait_queue_when_its_call_raises(
         assert store.keys() == ["k/0"]
 
 
-def test_the_default_name_is_host_and_process(store: Value) -> None:
+def test_the_default_name_is_host_and_process(store: Store) -> None:
     job_lock = Lock(store, key="job", lease_seconds=LONG_SECONDS)
 
     def check() -> None:
@@ -169,7 +169,7 @@ def test_the_default_name_is_host_and_process(store: Value) -> None:
         run_in_child(check)
 
 
-def test_a_job_that_raises_releases_the_lock(store: Value) -> None:
+def test_a_job_that_raises_releases_the_lock(store: Store) -> None:
     job = Lock(store, key="job", lease_seconds=LONG_SECONDS)
 
     with pytest.raises(ZeroDivisionError):
@@ -178,7 +178,7 @@ def test_a_job_that_raises_releases_the_lock(store: Value) -> None:
     assert (job.run_once(int, period_seconds=1e10), job.run_once(int)) == (False, True)
 
 
-def test_a_thread_renews_and_reports_a_loss(store: Value) -> None:
+def test_a_thread_renews_and_reports_a_loss(store: Store) -> None:
     """The fake clock keeps the lease from expiring, however busy the machine is."""
     lost: SimpleQueue[str] = SimpleQueue()
     now = [0.0]
@@ -190,13 +190,13 @@ def test_a_thread_renews_and_reports_a_loss(store: Value) -> None:
         assert lost.get(timeout=LONG_SECONDS) == "job"
 
 
-def test_a_lost_lock_does_not_hide_an_error_of_the_work(store: Value) -> None:
+def test_a_lost_lock_does_not_hide_an_error_of_the_work(store: Store) -> None:
     with pytest.raises(KeyError), Lock(store, key="job"):  # noqa: PT012 - two things go wrong
         store.delete("job")
         raise KeyError
 
 
-def test_a_queue_has_a_length_but_is_always_true(store: Value) -> None:
+def test_a_queue_has_a_length_but_is_always_true(store: Store) -> None:
     """Programs write ``if queue:`` to check whether they have a queue object."""
     letters = Queue(store, key="letters")
     assert letters
@@ -206,7 +206,7 @@ def test_a_queue_has_a_length_but_is_always_true(store: Value) -> None:
     assert len(letters) == 1
 
 
-def test_a_forked_process_does_not_hold_what_its_parent_holds(store: Value) -> None:
+def test_a_forked_process_does_not_hold_what_its_parent_holds(store: Store) -> None:
     job_lock = Lock(store, key="job", lease_seconds=LONG_SECONDS)
 
     def check() -> None:
@@ -218,7 +218,7 @@ def test_a_forked_process_does_not_hold_what_its_parent_holds(store: Value) -> N
         run_in_child(check)
 
 
-def test_a_configuration_raises_once_its_store_is_closed(store: Value) -> None:
+def test_a_configuration_raises_once_its_store_is_closed(store: Store) -> None:
     store.set("c/a", "1")
     with Configuration(store, prefix="c/", json=False) as closed:
         pass
@@ -234,7 +234,7 @@ def test_a_configuration_raises_once_its_store_is_closed(store: Value) -> None:
     config.close()
 
 
-def test_a_poll_with_a_timeout_takes_over_the_lock_of_an_exited_thread(store: Value) -> None:
+def test_a_poll_with_a_timeout_takes_over_the_lock_of_an_exited_thread(store: Store) -> None:
     """A program that polls with threading.Timer uses a new thread each time."""
     lock = Lock(store, key="polled", lease_seconds=600)
     tokens = list[int]()
@@ -261,7 +261,7 @@ def test_each_recipe_has_the_same_methods_under_asyncio() -> None:
 
 
 def test_the_job_that_watches_a_wakeup_key_ends_with_its_store(
-    store: Value, monkeypatch: pytest.MonkeyPatch
+    store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An in-process server may be stopped before the job's thread has started."""
 

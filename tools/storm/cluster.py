@@ -10,7 +10,7 @@ from harness.certificates import CertificateAuthority
 from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
 from typing_extensions import override
 
-from multipaxos import Value, connect
+from multipaxos import Store, connect
 from multipaxos.cli import main
 from multipaxos.cli.cluster_access.connections import socket_opener
 from multipaxos.client import Client
@@ -60,7 +60,7 @@ class StormCluster(LiveCluster):
     def addresses(self) -> str:
         return ",".join(map(self._url_of, UIDS))
 
-    def connect(self, uid: str) -> Value:
+    def connect(self, uid: str) -> Store:
         """Return a multipaxos client that is connected to the server *uid*."""
         url = self._url_of(uid)
         return connect(url, tls_ca_file=self.ca_file, timeout_seconds=WAIT_SECONDS_MAX)

@@ -19,7 +19,7 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from tools.storm.cluster import StormCluster, ViolationError
 
-from multipaxos import AsyncValue, Value, connect_async
+from multipaxos import AsyncStore, Store, connect_async
 from multipaxos.instruments.cli.server_harness import wait_until
 
 COUNTERS = 16
@@ -120,7 +120,7 @@ class Load:
             with self._cluster.connect(uid) as store:
                 self._check_state(uid, store)
 
-    def _check_state(self, uid: str, store: Value) -> None:
+    def _check_state(self, uid: str, store: Store) -> None:
         for counter in (*self._counts, *self._plain_counts):
             counter.check(store.stale_get(counter.key).value, counter.last, f"server {uid} has")
         left: list[str] = []
@@ -179,13 +179,13 @@ class Load:
             self._longest_call = max(self._longest_call, seconds)
             await asyncio.sleep(self._pause - seconds)
 
-    async def _increment(self, store: AsyncValue, counter: ClientCounter) -> None:
+    async def _increment(self, store: AsyncStore, counter: ClientCounter) -> None:
         counter.sent += 1
         reply = await store.increment(counter.key)
         counter.last = counter.check(reply, counter.last + 1, "INCR gave")
         self._acknowledge("increments")
 
-    async def _read(self, store: AsyncValue) -> None:
+    async def _read(self, store: AsyncStore) -> None:
         other = random.choice(self._counts)
         least = other.last
         other.check(await store.get(other.key), least, "GET gave")
@@ -203,13 +203,13 @@ class Load:
         else:
             self._acknowledge("plain increments")
 
-    async def _push(self, store: AsyncValue, items: Iterator[str]) -> None:
+    async def _push(self, store: AsyncStore, items: Iterator[str]) -> None:
         item = next(items)
         await store.call("RPUSH", LIST_KEY, item)
         self._pushed.append(item)
         self._acknowledge("pushes")
 
-    async def _pop(self, store: AsyncValue, newest: dict[str, int]) -> None:
+    async def _pop(self, store: AsyncStore, newest: dict[str, int]) -> None:
         """Pop an item. It must follow the *newest* item that this client got from its pusher."""
         if (item := await store.call("LPOP", LIST_KEY)) is None:
             await asyncio.sleep(BACKOFF_SECONDS)

@@ -10,7 +10,7 @@ from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.requests import connect_for_request
 from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, client_options
 from multipaxos.cli.framework.output import format_local_time, table_lines
-from multipaxos.client import Value
+from multipaxos.client import Store
 from multipaxos.recipes import Configuration
 from multipaxos.recipes.locking.contenders import Contender, list_contenders
 
@@ -41,7 +41,7 @@ def locks(targets: TargetServers, prefix: str, follow: bool) -> None:
                 return
 
 
-def _watch_contenders(store: Value, prefix: str) -> Iterator[list[Contender]]:
+def _watch_contenders(store: Store, prefix: str) -> Iterator[list[Contender]]:
     """Yield the holders and waiters under *prefix* now and on each change. *store* is a client."""
     has_changed = Event()
     last_shown = None

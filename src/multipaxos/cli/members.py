@@ -20,7 +20,7 @@ from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.output import table_lines
 from multipaxos.cli.framework.parameters import T, host_and_port, refuse_options, seconds_option
-from multipaxos.client import ClientError, Member, Value
+from multipaxos.client import ClientError, Member, Store
 from multipaxos.client.member_list import NoMembersError
 from multipaxos.client.sessions.reconfiguration import NoQuorumError, QuorumAtRiskError
 from multipaxos.configuration.address import Address, ConfigError
@@ -98,8 +98,7 @@ def members(
         refuse_options(("peer", "client"), why)
     match change, uids:
         case None, ():
-            # Value is the class of a connected client.
-            member_list = run_admin_request(targets, Value.members, is_read=True)
+            member_list = run_admin_request(targets, Store.members, is_read=True)
             table = "\n".join(format_members(member_list))
             member_dicts = [asdict(member) for member in member_list]
             # `done` is for the error message if printing fails. Other keywords are for --json.
@@ -206,7 +205,7 @@ def _is_only_in_deployment(targets: TargetServers, uid: str) -> bool:
     """Return whether the deployment lists the non-member *uid*, as after an interrupted removal."""
     if _deployment_that_lists(targets, uid) is None:
         return False
-    member_list = run_admin_request(targets, Value.members, is_read=True)
+    member_list = run_admin_request(targets, Store.members, is_read=True)
     return all(member.uid != uid for member in member_list)
 
 
@@ -214,7 +213,7 @@ def _was_replaced(targets: TargetServers, old: str, *, by: str) -> bool:
     """Return whether an interrupted command began this change, and left *old* in the deployment."""
     if old == by or _deployment_that_lists(targets, old) is None:
         return False
-    member_list = run_admin_request(targets, Value.members, is_read=True)
+    member_list = run_admin_request(targets, Store.members, is_read=True)
     members_by_uid = {member.uid: member for member in member_list}
     if by not in members_by_uid:
         return False
@@ -237,7 +236,7 @@ def _remove_from_deployment(targets: TargetServers, uid: str) -> None:
 
 
 def run_admin_request(
-    targets: TargetServers, request: Callable[[Value], T], *, is_read: bool = False
+    targets: TargetServers, request: Callable[[Store], T], *, is_read: bool = False
 ) -> T:
     """
     Run a *request* about the members or shared settings. If it is refused, add advice.
@@ -266,7 +265,7 @@ def run_admin_request(
         time.sleep(POLL_SECONDS)
 
 
-def _is_serving(store: Value) -> bool:
+def _is_serving(store: Store) -> bool:
     return store.status().get("phase") == "serving"
 
 
@@ -274,7 +273,7 @@ def _wait_until_voter(targets: TargetServers, uid: str, wait_seconds: float) -> 
     if not targets.as_json:
         click.echo(f"{uid} is added: waiting until it runs, has caught up, and votes", err=True)
 
-    def poll(store: Value) -> Member | None:
+    def poll(store: Store) -> Member | None:
         new_member = next((member for member in store.members() if member.uid == uid), None)
         if new_member is None:
             raise NoResultError("refused", f"{uid} is no longer expected: somebody removed it.")
@@ -293,7 +292,7 @@ def _wait_until_voter(targets: TargetServers, uid: str, wait_seconds: float) -> 
 def _await_next_link(targets: TargetServers, uid: str, link: int, wait_seconds: float) -> None:
     """Wait until a link after *link* is decided: until then the cluster may need *uid*."""
 
-    def poll(store: Value) -> int | None:
+    def poll(store: Store) -> int | None:
         newest: int = store.status()["link"]
         return newest if newest > link else None
 
@@ -309,14 +308,14 @@ def _await_next_link(targets: TargetServers, uid: str, link: int, wait_seconds: 
 
 def _poll_members(
     targets: TargetServers,
-    poll: Callable[[Value], Any],
+    poll: Callable[[Store], Any],
     wait_seconds: float,
     *,
     without: str | None = None,
 ) -> Any:
     """Call *poll* on voters other than *without* until it returns a result; None on timeout."""
     deadline = time.monotonic() + wait_seconds
-    member_list = run_admin_request(targets, Value.members)
+    member_list = run_admin_request(targets, Store.members)
     voters = [member for member in member_list if member.votes and member.uid != without]
     addresses = [member.client for member in voters if member.client is not None]
     while addresses and time.monotonic() < deadline:

@@ -10,7 +10,7 @@ from multipaxos.cli.cluster_access.requests import connect_for_request
 from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, client_options
 from multipaxos.cli.framework.entry_point import EXIT_FAILED
 from multipaxos.cli.framework.output import format_local_time, table_lines
-from multipaxos.client import Value
+from multipaxos.client import Store
 from multipaxos.client.transport.backend import run_blocking
 from multipaxos.machines.keyspace.lock_records import LAST_RUN_SUFFIX
 from multipaxos.machines.texts.patterns import escape_pattern
@@ -67,7 +67,7 @@ def _problems(statuses: Sequence[ScheduleStatus], prefix: str) -> Iterator[str]:
             yield f"{schedule.key!r} may be overdue, because its next due time is not recorded"
 
 
-def _find_keys(store: Value, prefix: str) -> list[str]:
+def _find_keys(store: Store, prefix: str) -> list[str]:
     record_keys = store.keys(f"{escape_pattern(prefix)}*{LAST_RUN_SUFFIX}")
     return sorted(key.removesuffix(LAST_RUN_SUFFIX) for key in record_keys)
 

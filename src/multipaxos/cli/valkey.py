@@ -27,7 +27,7 @@ from multipaxos.cli.framework.parameters import (
 )
 from multipaxos.cli.proxy import can_reread_config_files
 from multipaxos.client import (
-    AsyncValue,
+    AsyncStore,
     connect_async,
 )
 from multipaxos.client.servers import format_endpoint
@@ -291,7 +291,7 @@ class _Connector:
         self._targets = initial
         self._parameters = click.get_current_context().params
 
-    async def connect(self) -> AsyncValue:
+    async def connect(self) -> AsyncStore:
         self.has_new_servers()
         return await _connect(self._targets)
 
@@ -307,7 +307,7 @@ class _Connector:
         return self._targets.servers != before
 
 
-async def _connect(targets: TargetServers) -> AsyncValue:
+async def _connect(targets: TargetServers) -> AsyncStore:
     config = targets.config
     tls = config.tls or TlsFiles()
     scheme = "redis" if config.tls is None else "rediss"

@@ -12,7 +12,7 @@ from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, 
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.parameters import number_option
 from multipaxos.cli.framework.result_formatting import quote_string
-from multipaxos.client import Change, Value
+from multipaxos.client import Change, Store
 
 COUNT_MAX = 999_999_999
 
@@ -51,7 +51,7 @@ def watch(
 
 
 def print_changes(
-    store: Value,
+    store: Store,
     key: str | None,
     *,
     prefix: str | None = None,

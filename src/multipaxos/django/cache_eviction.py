@@ -7,7 +7,7 @@ The writers evict, so a cache at rest costs nothing, and writers cannot outrun e
 from functools import partial
 from random import SystemRandom
 
-from multipaxos.client import Value
+from multipaxos.client import Store
 from multipaxos.django import options
 from multipaxos.django.stores import TIMEOUT_SECONDS
 from multipaxos.joining.clients import database_bytes
@@ -32,7 +32,7 @@ def is_check_due(written_bytes: int) -> bool:
     return _random.random() * bytes_per_check < written_bytes
 
 
-def evict(store: Value) -> int:
+def evict(store: Store) -> int:
     """Delete entries if the database is too large, and return their number. Raises ClientError."""
     call = partial(store.call, timeout_seconds=TIMEOUT_SECONDS)
     bytes_max = options.cache_bytes_max()
@@ -48,7 +48,7 @@ def evict(store: Value) -> int:
     return evicted_count
 
 
-def delete_matching(store: Value, pattern: bytes) -> int:
+def delete_matching(store: Store, pattern: bytes) -> int:
     """Delete the keys that match *pattern*, and return their number. Raises ClientError."""
     deleted_count = 0
     cursor = None
@@ -60,7 +60,7 @@ def delete_matching(store: Value, pattern: bytes) -> int:
     return deleted_count
 
 
-def delete_keys(store: Value, keys: list[bytes]) -> None:
+def delete_keys(store: Store, keys: list[bytes]) -> None:
     """Delete any number of *keys*. Raises ClientError."""
     for start in range(0, len(keys), KEYS_PER_ROUND_MAX):
         store.delete(*keys[start : start + KEYS_PER_ROUND_MAX], timeout_seconds=TIMEOUT_SECONDS)

@@ -12,7 +12,7 @@ from pathlib import Path
 from secrets import SystemRandom, token_hex
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
-from multipaxos.client import Value
+from multipaxos.client import Store
 from multipaxos.django import options
 from multipaxos.django.cache_eviction import PREFIX, delete_keys
 from multipaxos.django.stores import join_now
@@ -36,7 +36,7 @@ def left_files() -> list[Path]:
         return []
 
 
-def delete_listed_keys(cache_store: Value, paths: list[Path]) -> None:
+def delete_listed_keys(cache_store: Store, paths: list[Path]) -> None:
     """Delete the keys that each of the files names, and then that file. Raises ClientError."""
     # After an outage, all processes do this at once. In random order, they repeat little work.
     for path in SystemRandom().sample(paths, len(paths)):

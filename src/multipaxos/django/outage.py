@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from multipaxos.client import NotReachableError, Value
+from multipaxos.client import NotReachableError, Store
 from multipaxos.joining.clients import find_working_server
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
@@ -31,7 +31,7 @@ class _Silence:
 class OutageDetector:
     """Watches the calls of one process. *probe* is a store that no other code uses."""
 
-    def __init__(self, probe: Value) -> None:
+    def __init__(self, probe: Store) -> None:
         self.answer_count = 0
         self._probe = probe
         self._silences: dict[int, _Silence] = {}

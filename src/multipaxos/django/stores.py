@@ -7,7 +7,7 @@ from django.core.exceptions import ImproperlyConfigured
 from typing_extensions import override
 
 from multipaxos import ConfigError
-from multipaxos.client import BadArgumentError, NotReachableError, Outcome, Value
+from multipaxos.client import BadArgumentError, NotReachableError, Outcome, Store
 from multipaxos.django import isolation, options
 from multipaxos.django.outage import OutageDetector
 from multipaxos.joining.api import join, start_proxy, supervisor_of
@@ -24,13 +24,13 @@ class AppStore(LazyStore):
     """A lazy store that tests cannot use on real data. Its use may raise ImproperlyConfigured."""
 
     @override
-    def open(self) -> Value:
+    def open(self) -> Store:
         isolation.refuse_tests_on_real_data()
         return super().open()
 
     @override
     def execute(self, *command: Any, timeout_seconds: float | None = None) -> Outcome:
-        """Run *command* like :meth:`multipaxos.Value.execute`."""
+        """Run *command* like :meth:`multipaxos.Store.execute`."""
         seconds = self.timeout_seconds if timeout_seconds is None else timeout_seconds
         answer_count = outages.answer_count
         try:
@@ -73,7 +73,7 @@ class _ProjectStore(AppStore):
             )
         return super().execute(*command, timeout_seconds=timeout_seconds)
 
-    def _join(self) -> Value:
+    def _join(self) -> Store:
         options.require_app()
         isolation.isolate_if_test_program()
         try:
@@ -113,7 +113,7 @@ def join_now() -> JoinSettings:
     return store._join_without_waiting()  # noqa: SLF001 - not for users
 
 
-def open_part(part: str) -> Value:
+def open_part(part: str) -> Store:
     """Return a store with its own connections to the database of *part*, such as "cache"."""
     return open_database(store, options.databases()[part])
 

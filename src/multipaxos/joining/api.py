@@ -16,7 +16,7 @@ from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.transport.backend import IOBackend
 from multipaxos.client.transport.blocking_backend import BlockingBackend
 from multipaxos.client.transport.tls import TlsConnector
-from multipaxos.client.value import Value
+from multipaxos.client.value import Store
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.certificates import derive_ca
 from multipaxos.joining.generated_files import client_credentials, proxy_passwords
@@ -26,7 +26,7 @@ from multipaxos.joining.supervisor import Supervisor
 from multipaxos.joining.tls import SharedSecretTlsConnector, build_server_list
 
 if TYPE_CHECKING:
-    from multipaxos.client.async_value import AsyncValue
+    from multipaxos.client.async_value import AsyncStore
 
 S = TypeVar("S", bound=BaseValue)
 
@@ -59,7 +59,7 @@ def join(
     metrics: str | None = None,
     settings: Mapping[str, float | str] | None = None,
     timeout_seconds: float = TIMEOUT_SECONDS,
-) -> Value:
+) -> Store:
     """
     Form a cluster with the program's other replicas, and return a client for their shared data.
 
@@ -90,7 +90,7 @@ def join(
     load_settings = partial(
         read_settings, peers, me, secret, directory, metrics=metrics, settings=settings
     )
-    return _join(Value, lambda tls: BlockingBackend(tls.open_socket), load_settings, seconds)
+    return _join(Store, lambda tls: BlockingBackend(tls.open_socket), load_settings, seconds)
 
 
 def join_async(
@@ -102,24 +102,24 @@ def join_async(
     metrics: str | None = None,
     settings: Mapping[str, float | str] | None = None,
     timeout_seconds: float = TIMEOUT_SECONDS,
-) -> "AsyncValue":
+) -> "AsyncStore":
     """
     Do as :func:`join`, but return a client for asyncio.
 
     This function is not awaited, and needs no event loop. Only the store's calls are awaited.
     """
-    from multipaxos.client.async_value import AsyncValue  # noqa: PLC0415 - it imports asyncio
+    from multipaxos.client.async_value import AsyncStore  # noqa: PLC0415 - it imports asyncio
     from multipaxos.client.transport.asyncio_backend import AsyncioBackend  # noqa: PLC0415
 
     seconds = check_timeout(timeout_seconds)
     load_settings = partial(
         read_settings, peers, me, secret, directory, metrics=metrics, settings=settings
     )
-    return _join(AsyncValue, lambda tls: AsyncioBackend(tls.open_streams), load_settings, seconds)
+    return _join(AsyncStore, lambda tls: AsyncioBackend(tls.open_streams), load_settings, seconds)
 
 
 def redis_url(
-    store: "Value | AsyncValue", *, database: int = 1, cache_mib: float | None = None
+    store: "Store | AsyncStore", *, database: int = 1, cache_mib: float | None = None
 ) -> str:
     """
     Return a ``redis://`` URL, with a password, for a *database* of the cluster of *store*.
@@ -214,7 +214,7 @@ def _join(
 def _await_private_server(settings: JoinSettings) -> None:
     """Wait for a test run's server, or the test's first call could time out on a busy machine."""
     pool = _build_pool(lambda tls: BlockingBackend(tls.open_socket), settings)
-    with Value(pool, timeout_seconds=ISOLATED_TIMEOUT_SECONDS) as store, suppress(ClientError):
+    with Store(pool, timeout_seconds=ISOLATED_TIMEOUT_SECONDS) as store, suppress(ClientError):
         store.exists("")
 
 

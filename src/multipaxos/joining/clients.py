@@ -15,7 +15,7 @@ from multipaxos.client.deferred_value import DeferredValue
 from multipaxos.client.errors import ClientError
 from multipaxos.client.sessions.request_state import FINAL_UNKNOWN_CODES, RETRYABLE_CODES
 from multipaxos.client.transport.backend import run_blocking
-from multipaxos.client.value import Value
+from multipaxos.client.value import Store
 from multipaxos.joining import settings as join_settings
 from multipaxos.joining.api import ISOLATED_TIMEOUT_SECONDS, supervisor_of
 from multipaxos.joining.settings import is_isolated
@@ -32,11 +32,11 @@ class LazyStore(DeferredValue):
     """A store that gets its connections from *open_store*, when it first needs them."""
 
     def __init__(
-        self, open_store: Callable[[], Value], timeout_seconds: float = TIMEOUT_SECONDS
+        self, open_store: Callable[[], Store], timeout_seconds: float = TIMEOUT_SECONDS
     ) -> None:
         self._timeout_seconds = timeout_seconds
         self._open_store = open_store
-        self._stores: dict[str, Value] = {}
+        self._stores: dict[str, Store] = {}
         """The store of each cluster. A parallel test worker leaves its parent's cluster."""
 
     @property  # type: ignore[explicit-override]
@@ -51,7 +51,7 @@ class LazyStore(DeferredValue):
         self._timeout_seconds = seconds
 
     @override
-    def open(self) -> Value:
+    def open(self) -> Store:
         if opened := self._stores.get(join_settings.isolated_directory):
             return opened
         with _open_locks.setdefault(os.getpid(), threading.RLock()):
@@ -61,7 +61,7 @@ class LazyStore(DeferredValue):
             return self._stores[join_settings.isolated_directory]
 
 
-def await_lone_server(store: Value) -> None:
+def await_lone_server(store: Store) -> None:
     """If this replica is the only voter, wait until its server has started."""
     settings = supervisor_of(store).settings
     is_only_voter = settings.is_local_only or settings.entries == (settings.me,)
@@ -72,7 +72,7 @@ def await_lone_server(store: Value) -> None:
 
 def open_database(
     store: LazyStore, database: int, timeout_seconds: float = TIMEOUT_SECONDS
-) -> Value:
+) -> Store:
     """Return a store with its own connections to *database*, in the cluster of *store*."""
     joined = store.open()
     assert joined._make_pool is not None, "join sets it"
@@ -81,10 +81,10 @@ def open_database(
     # What one store has learned about the servers spares the others a wait for a frozen server.
     pool.servers = joined._pool.servers
     pool.route = joined._pool.route
-    return Value(pool, timeout_seconds=timeout_seconds)
+    return Store(pool, timeout_seconds=timeout_seconds)
 
 
-def find_working_server(store: Value, timeout_seconds: float) -> None:
+def find_working_server(store: Store, timeout_seconds: float) -> None:
     """Read from any server, which all databases' stores then try first. Raises ClientError."""
     store.exists("", timeout_seconds=timeout_seconds)
     servers = store._pool.servers
@@ -92,7 +92,7 @@ def find_working_server(store: Value, timeout_seconds: float) -> None:
     servers.preferred = max(success_times, key=success_times.__getitem__)
 
 
-def database_bytes(store: Value, database: int) -> int:
+def database_bytes(store: Store, database: int) -> int:
     """Return the size of *database*, as the quota charges it. Raises ClientError."""
     # Ask the server that has just answered a write. Any other server may be far behind.
     status = run_blocking(store._query_status(avoids_routing=False))

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from multipaxos.client.value import Value
+from multipaxos.client.value import Store
 from multipaxos.health.statuses import StatusResponses, successful_statuses
 from multipaxos.joining.cluster_status import fetch_statuses
 from multipaxos.joining.identity import ClientOnly, find_local_entry
@@ -46,7 +46,7 @@ def _obstacles(
         yield f"this process does not share its server's clock, or cannot open {FILE_NAME}"
 
 
-def allow_copies(store: Value, settings: JoinSettings, database: int) -> str | None:
+def allow_copies(store: Store, settings: JoinSettings, database: int) -> str | None:
     """
     Allow copies of *database* through *store*, which is that of database 0; or return why not.
 

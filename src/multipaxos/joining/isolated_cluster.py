@@ -16,7 +16,8 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 from multipaxos.client.errors import ClosedError
-from multipaxos.client.value import Value
+from multipaxos.client.recent_reads import RecentReads
+from multipaxos.client.value import Store
 from multipaxos.joining import settings
 from multipaxos.joining.api import ISOLATED_TIMEOUT_SECONDS, join, supervisors
 from multipaxos.joining.directory import CONFIG_FILE
@@ -41,7 +42,7 @@ class IsolatedTestCluster:
         os.environ["MULTIPAXOS_CONFIG"] = str(self._directory / CONFIG_FILE)
 
     @cached_property
-    def _store(self) -> Value:
+    def _store(self) -> Store:
         return join(timeout_seconds=ISOLATED_TIMEOUT_SECONDS)
 
     def _is_started(self) -> bool:
@@ -69,6 +70,7 @@ class IsolatedTestCluster:
         for leases in [*all_lease_sets]:  # Each lock holder's record of its leases.
             if supervisor.owns_store(leases.runner.store):
                 leases.forget_all()
+        RecentReads.forget_all()  # Otherwise the flush would conflict with the next assignments.
         store.call("FLUSHALL")
         for key in store.keys("*"):  # FLUSHALL revokes held locks, but leaves their keys.
             store.call("DEL", key)

@@ -14,7 +14,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from multipaxos.client import BadArgumentError, Value, connect, connect_async
+from multipaxos.client import BadArgumentError, Store, connect, connect_async
 from multipaxos.configuration.advice import shell_quote
 from multipaxos.configuration.cluster_key import read_keys
 from multipaxos.configuration.config import Config, ConfigError, config_from_patroni
@@ -26,8 +26,8 @@ from multipaxos.configuration.users import read_users
 class DcsSettings:
     """The validated content of the section."""
 
-    connect: Callable[..., Value]
-    """Takes ``timeout_seconds``, and returns a ``Value``: the store's blocking client."""
+    connect: Callable[..., Store]
+    """Takes ``timeout_seconds``, and returns a ``Store``: the store's blocking client."""
     config: Config
     uid: str
     """The name of the server that this Patroni embeds, if it has a *directory*."""
@@ -89,7 +89,7 @@ def _patroni_config_path() -> Path | None:
     return None
 
 
-def _make_connect_function(section: PatroniSection, config: Config) -> Callable[..., Value]:
+def _make_connect_function(section: PatroniSection, config: Config) -> Callable[..., Store]:
     cluster = config if section.hosts is None else section.hosts
     options: dict[str, Any] = {f"tls_{name}": path for name, path in section.tls_files.items()}
     options |= {"name": "patroni", "user": section.user, "password": section.password}

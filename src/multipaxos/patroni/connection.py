@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from math import inf
 
-from multipaxos.client import ClientError, NotReachableError, OtherServerError, Value
+from multipaxos.client import ClientError, NotReachableError, OtherServerError, Store
 from multipaxos.client.calls import Timeout, countdown
 from multipaxos.system.clock import boot_seconds
 
@@ -26,13 +26,13 @@ SHUTDOWN_TIMEOUT_FRACTION = 0.3
 @dataclass(eq=False, repr=False)  # The repr of connect shows the password.
 class Connection:
     """
-    Wraps our client class, ``Value``: connects on first use, and serializes all threads' calls.
+    Wraps our client class, ``Store``: connects on first use, and serializes all threads' calls.
 
     So all requests use one client id, and the servers skip an old request once a newer write has
     succeeded. A delayed deletion of the leader key cannot hit a key that was acquired afterwards.
     """
 
-    connect: Callable[..., Value]
+    connect: Callable[..., Store]
     retry_seconds: float
     """Patroni's ``retry_timeout``."""
     clock: Callable[[], float] = boot_seconds
@@ -43,7 +43,7 @@ class Connection:
     """Whether Patroni is shutting down."""
     has_failed: bool = False
     """Whether the last call has failed."""
-    _store: Value | None = None
+    _store: Store | None = None
     _call_lock: threading.Lock = field(default_factory=threading.Lock)
 
     def timeout_seconds(self, *, is_critical: bool = True) -> float:
@@ -67,7 +67,7 @@ class Connection:
         return min(full_timeout, max(before_margin, TIMEOUT_FRACTION_MIN * self.retry_seconds))
 
     @contextmanager
-    def call(self, *, is_critical: bool = True) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
+    def call(self, *, is_critical: bool = True) -> Iterator[tuple[Store, Callable[[], Timeout]]]:
         """Yield the client, and a function that returns the time left. Raises ClientError."""
         seconds = self.timeout_seconds(is_critical=is_critical)
         time_left = countdown(seconds)

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import count
 from threading import Event
 
-from multipaxos.client import ClientError, Value
+from multipaxos.client import ClientError, Store
 from multipaxos.client.member_list import MemberList
 from multipaxos.client.sessions.reconfiguration import (
     fetch_member_list,
@@ -55,14 +55,14 @@ def watch_health(section: DcsSettings, key: str, stop_event: Event) -> None:
                 stop_event.wait(CHECK_INTERVAL_SECONDS)
 
 
-def _fetch_members(store: Value, *, probes_peers: bool = False) -> MemberList:
+def _fetch_members(store: Store, *, probes_peers: bool = False) -> MemberList:
     """Ask the server of the client *store* for the members; *probes_peers* probes them too."""
     fetch = partial(fetch_member_list, probes_peers=probes_peers)
     return run_blocking(store._run_in_session(fetch))  # noqa: SLF001
 
 
 def _check_fault_tolerance(
-    store: Value, key: str, stop_event: Event, *, configured_uids: Collection[str]
+    store: Store, key: str, stop_event: Event, *, configured_uids: Collection[str]
 ) -> str:
     """Probe the members, and return a warning, or "" if the cluster tolerates a failure."""
     with suppress(ClientError):

@@ -24,7 +24,7 @@ from patroni.exceptions import DCSError, PatroniFatalException
 from typing_extensions import override
 
 import multipaxos
-from multipaxos.client import Change, ClientError, Value, Version
+from multipaxos.client import Change, ClientError, Store, Version
 from multipaxos.client.calls import Timeout, version_stamp_command
 from multipaxos.errors import MultipaxosError
 from multipaxos.patroni.config_section import DcsSettings, read_section
@@ -309,7 +309,7 @@ class Multipaxos(dcs.AbstractDCS):
     @contextmanager
     def _call(
         self, purpose: str, *, is_critical: bool = True
-    ) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
+    ) -> Iterator[tuple[Store, Callable[[], Timeout]]]:
         try:
             with self._connection.call(is_critical=is_critical) as call:
                 yield call
@@ -329,7 +329,7 @@ class Multipaxos(dcs.AbstractDCS):
         finally:
             self.event.clear()
 
-    def _watch_changes(self, connect: Callable[..., Value]) -> None:
+    def _watch_changes(self, connect: Callable[..., Store]) -> None:
         # A change that is missed here is seen within loop_wait, and other calls log the errors.
         has_waited = False
         while not self._stop_event.is_set():

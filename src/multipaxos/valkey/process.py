@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 
-from multipaxos.client import AsyncValue
+from multipaxos.client import AsyncStore
 from multipaxos.client.transport.tls import ReloadingTlsConnector
 from multipaxos.configuration.address import Address, ConfigError
 from multipaxos.configuration.pem import read_certificate_and_key
@@ -50,7 +50,7 @@ class KeeperOptions:
     """The command-line options of ``multipaxos valkey``."""
 
     name: str
-    connect: Callable[[], Awaitable[AsyncValue]]
+    connect: Callable[[], Awaitable[AsyncStore]]
     """Reads the configuration and the password again, and connects to the cluster."""
     has_new_servers: Callable[[], bool]
     """Returns whether the configured servers have changed since the last *connect*."""

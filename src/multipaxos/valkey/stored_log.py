@@ -16,7 +16,7 @@ from typing import Any, TypeAlias, TypeVar
 import msgspec
 
 from multipaxos.client import (
-    AsyncValue,
+    AsyncStore,
     AuthenticationError,
     ClientError,
     ClosedError,
@@ -73,7 +73,7 @@ REPORT_TTL_SECONDS = 4
 class StoredLog:
     """The keys of one Valkey. A call waits for as long as the cluster does not answer."""
 
-    def __init__(self, connect: Callable[[], Awaitable[AsyncValue]], name: str, log: Log) -> None:
+    def __init__(self, connect: Callable[[], Awaitable[AsyncStore]], name: str, log: Log) -> None:
         """Get a cluster client from *connect*, and a new client whenever a login is refused."""
         self.name = name
         self.keys = StorageKeys(name)
@@ -90,7 +90,7 @@ class StoredLog:
         self._connecting = asyncio.Lock()
         self._connect = connect
         self._log = log
-        self._store: AsyncValue | None = None
+        self._store: AsyncStore | None = None
 
     async def head(self) -> LogHead | None:
         """Return the head; None if this Valkey has never been stored."""
@@ -272,7 +272,7 @@ class StoredLog:
         )
         return results is not None
 
-    async def _call_with_retries(self, call: Callable[[AsyncValue, float], Awaitable[A]]) -> A:
+    async def _call_with_retries(self, call: Callable[[AsyncStore, float], Awaitable[A]]) -> A:
         """Retry *call*, with a client and a timeout, until it succeeds. Raises ClusterFullError."""
         seconds = FIRST_TRY_SECONDS
         while True:
@@ -295,7 +295,7 @@ class StoredLog:
             seconds = min(2 * seconds, TRY_SECONDS_MAX)
             await asyncio.sleep(pause)
 
-    async def _ensure_connected(self) -> AsyncValue:
+    async def _ensure_connected(self) -> AsyncStore:
         async with self._connecting:
             self._store = self._store or await self._connect()
             return self._store

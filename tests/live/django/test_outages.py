@@ -111,8 +111,8 @@ with outage():
 
 def test_a_timeout_is_no_outage_if_another_call_was_answered_meanwhile(project):
     project.run_script("""
-from multipaxos import Unknown, Value
-execute = Value.execute
+from multipaxos import Unknown, Store
+execute = Store.execute
 
 def time_out_on_writes(self, *command, **options):
     if command[0] != "SET":
@@ -120,7 +120,7 @@ def time_out_on_writes(self, *command, **options):
     cache.get("a")
     return Unknown(reason="too slow")
 
-Value.execute = time_out_on_writes
+Store.execute = time_out_on_writes
 outages.record_timeout = None
 with raises(ClientError, "too slow"):
     cache.add("a", 1)

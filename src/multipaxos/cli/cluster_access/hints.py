@@ -9,7 +9,7 @@ import click
 from multipaxos.cli.cluster_access.failures import NoResultError
 from multipaxos.cli.cluster_access.targets import EXPLANATION_SECONDS_MAX, TargetServers
 from multipaxos.cli.framework.entry_point import EXIT_USAGE, BadInputError
-from multipaxos.client import ClientError, CommandError, Value
+from multipaxos.client import ClientError, CommandError, Store
 from multipaxos.client.protocol.error_messages import ErrorKind, classify_error, with_phase_fields
 from multipaxos.trace import printable
 
@@ -59,7 +59,7 @@ def usage_hint(name: str, kind: ErrorKind | None, usages: Mapping[str, str]) -> 
 
 
 @contextmanager
-def explain_key_errors(store: Value, key: str | None) -> Iterator[None]:
+def explain_key_errors(store: Store, key: str | None) -> Iterator[None]:
     """Add a hint if the client *store* gets an error for giving a *key*, or for omitting it."""
     try:
         yield
@@ -72,7 +72,7 @@ def explain_key_errors(store: Value, key: str | None) -> Iterator[None]:
         raise NoResultError(kind="command", message=sentence, exit_code=EXIT_USAGE) from error
 
 
-def _key_hint(store: Value, key: str | None) -> str | None:
+def _key_hint(store: Store, key: str | None) -> str | None:
     store.timeout_seconds = EXPLANATION_SECONDS_MAX
     with suppress(ClientError):
         # The kind of state machine: a register began as a single value, a dictionary has only keys.

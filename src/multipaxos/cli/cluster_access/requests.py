@@ -8,7 +8,7 @@ from multipaxos.cli.cluster_access.failures import NoResultError, to_cli_error, 
 from multipaxos.cli.cluster_access.hints import explain_key_errors, explain_long_wait, usage_hint
 from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.framework.entry_point import EXIT_USAGE, BadInputError
-from multipaxos.client import ClientError, Value
+from multipaxos.client import ClientError, Store
 from multipaxos.client.calls import chosen_or_raise
 from multipaxos.client.protocol.error_messages import ErrorKind, classify_error
 from multipaxos.machines.texts import byte_length, from_python_string
@@ -35,7 +35,7 @@ def connect_for_request(
     key: str | None = None,
     is_read: bool = False,
     wait_seconds: float = 0,
-) -> Iterator[Value]:
+) -> Iterator[Store]:
     """
     Yield a client for a request with these *arguments*, and explain any error or long wait.
 
@@ -61,7 +61,7 @@ def execute_for_key(
 
 
 def execute_any(
-    targets: TargetServers, store: Value, command: Sequence[str], *, hint: str = ""
+    targets: TargetServers, store: Store, command: Sequence[str], *, hint: str = ""
 ) -> Chosen:
     """Execute any *command*. Add its syntax to a usage error, or *hint* if it is unknown."""
     name = command[0].upper()

@@ -33,7 +33,7 @@ from multipaxos.client import (
     ClientError,
     Identity,
     NotReachableError,
-    Value,
+    Store,
 )
 from multipaxos.client.servers import format_endpoint
 from multipaxos.client.sessions.addresses import ParsedAddresses
@@ -116,7 +116,7 @@ class TargetServers(Targets):
             return client.usages(timeout_seconds=EXPLANATION_SECONDS_MAX)
         return {}
 
-    def connect(self) -> Value:
+    def connect(self) -> Store:
         """Return a connected client of the replicated store, which retries failed requests."""
         pool = build_pool(
             [format_endpoint(server.endpoint) for server in self.servers.values()],
@@ -132,7 +132,7 @@ class TargetServers(Targets):
         return connect_pool(pool, self.timeout_seconds)
 
     @contextmanager
-    def open_store(self, *, is_read: bool = False, wait_seconds: float = 0) -> Iterator[Value]:
+    def open_store(self, *, is_read: bool = False, wait_seconds: float = 0) -> Iterator[Store]:
         """
         Connect to the replicated store; turn client errors into messages with exit codes.
 
@@ -148,7 +148,7 @@ class TargetServers(Targets):
         except ClientError as error:
             raise to_cli_error(error, is_read=is_read) from error
 
-    def _await_server(self, wait_seconds: float) -> Value:
+    def _await_server(self, wait_seconds: float) -> Store:
         """Connect. After the timeout, warn once, and retry until *wait_seconds* have passed."""
         seconds = self.timeout_seconds
         deadline = time.monotonic() + wait_seconds

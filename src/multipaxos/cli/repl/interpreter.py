@@ -17,7 +17,7 @@ from multipaxos.cli.framework.result_formatting import result_lines
 from multipaxos.cli.repl.tokenizer import split_line
 from multipaxos.cli.status import print_statuses
 from multipaxos.cli.watch import print_changes
-from multipaxos.client import ClientError, Value
+from multipaxos.client import ClientError, Store
 from multipaxos.health.statuses import fetch_cluster_status, successful_statuses
 from multipaxos.machines.json_values import result_to_json
 
@@ -33,7 +33,7 @@ SHELL_USAGES: Mapping[str, str] = {
 class Interpreter:
     """Executes lines through the client *store*. *targets* has the servers and the CLI options."""
 
-    def __init__(self, targets: TargetServers, store: Value) -> None:
+    def __init__(self, targets: TargetServers, store: Store) -> None:
         self.targets = targets
         self.store = store
         self.console = open_console()
