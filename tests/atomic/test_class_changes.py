@@ -8,7 +8,7 @@ import copy
 import json
 import subprocess
 import sys
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, make_dataclass, replace
 from enum import Enum
 from threading import Thread
 
@@ -127,6 +127,35 @@ def test_a_new_record_inherits_unknown_fields_only_from_a_value_that_was_read(st
 
     meals = {key: booking.meal for key, booking in new.copy().items()}
     assert meals == {"read": "fish", "deleted": "", "unread": "", "outside": ""}
+
+
+@pytest.mark.parametrize(
+    "read", [ReplicatedDict.get, lambda old, key: old.store.atomic(old.get)(key)]
+)
+@pytest.mark.parametrize(
+    "write",
+    [
+        ReplicatedDict.__setitem__,
+        lambda old, key, value: old.store.atomic(old.__setitem__)(key, value),
+        lambda old, key, value: old.store.atomic(lambda: old.update({key: value}) or old[key])(),
+    ],
+)
+@pytest.mark.parametrize("has_slots", [False, True])
+def test_a_key_counts_as_read_while_the_program_has_its_value(store, clock, read, write, has_slots):
+    """A loop over the items may take minutes. A class with slots allows no weak reference."""
+    old_class = make_dataclass("Booking", [("who", str)], slots=has_slots)
+    old, new = typed_dicts(store, old_class, BookingWithMeal)
+    new["1"] = BookingWithMeal("Ada", "fish")
+    booking = read(old, "1")
+    clock.seconds += 600
+
+    write(old, "1", replace(booking, who="Ada L."))
+    changed = new.get("1")
+    clock.seconds += 600
+    del booking
+    write(old, "1", old_class("Eve"))
+
+    assert (changed, new.get("1")) == (BookingWithMeal("Ada L.", "fish"), BookingWithMeal("Eve"))
 
 
 def test_a_model_that_allows_extra_fields_keeps_them_itself(store):

@@ -18,6 +18,7 @@ import attrs
 import msgspec
 import pydantic
 import pytest
+from django.template import Context, Engine
 from tests.atomic.simulated_store import SimulatedStore, run_in_virtual_time
 from tests.client.fake_cluster import A
 
@@ -93,7 +94,7 @@ def test_a_value_that_can_be_changed_is_not_handed_out(store, value_type, value)
         values.values,
         values.items,
     ):
-        with pytest.raises(TypeError, match=r"'values/\w+'.*get\(key\).*@store.atomic"):
+        with pytest.raises(RuntimeError, match=r"'values/\w+'.*get\(key\).*@store.atomic"):
             read()
 
     assert [*values] == ["k"]
@@ -122,7 +123,7 @@ def test_setdefault_refuses_a_stored_value_that_can_be_changed(store):
     carts = ReplicatedDict(store, "carts/", type=list[str] | None)
     carts["ada"] = []
 
-    with pytest.raises(TypeError, match="changed in place"):
+    with pytest.raises(RuntimeError, match="changed in place"):
         carts.setdefault("ada")
 
 
@@ -138,13 +139,24 @@ def test_copies_are_returned_and_compared(store):
     assert archive.popitem() == ("1", ada)
 
 
-def test_the_refusal_is_logged_once_because_templates_swallow_it(store, caplog):
+def test_a_template_does_not_take_the_refusal_for_a_missing_value(store):
+    seats = ReplicatedDict(store, "seats/", type=Booking)
+    seats["ada"] = Booking("Ada", paid=True)
+    template = Engine().from_string("{% if seats.ada.paid %}paid{% else %}unpaid{% endif %}")
+
+    with pytest.raises(RuntimeError, match="changed in place"):
+        template.render(Context({"seats": seats}))
+
+    assert template.render(Context({"seats": seats.copy()})) == "paid"
+
+
+def test_the_refusal_is_logged_once_because_a_templates_operators_swallow_it(store, caplog):
     mapping._log_once.cache_clear()  # noqa: SLF001 - other tests have had refusals
     for customer in range(3):
         cart = ReplicatedDict(store, f"carts/{customer}/", type=list[str])
         cart["lamps"] = []
 
-        with suppress(TypeError):
+        with suppress(RuntimeError):
             cart["lamps"]
 
     [message] = caplog.messages
@@ -177,7 +189,9 @@ def test_threads_that_add_lose_no_update(store, counts):
         ("n", lambda counts: counts.pop("n")),
         ("n", lambda counts: counts.items()),
         ("n", lambda counts: counts["n"] and "n" in counts and counts.expire("n", 9)),
+        ("n", lambda counts: counts.store.atomic(counts.get)("n")),
         ("new", lambda counts: counts.get("new")),
+        ("new", lambda counts: counts.get_many("new")),
         ("new", lambda counts: "new" in counts),
     ],
 )
@@ -186,7 +200,7 @@ def test_an_assignment_is_refused_if_somebody_else_has_changed_what_was_read(cou
     in_another_thread(lambda: counts.update({key: 2}))
 
     for _ in range(2):
-        with pytest.raises(RefusedError, match=r"has changed.*@store.atomic.*update"):
+        with pytest.raises(RefusedError, match=r"has changed or expired.*@store.atomic.*update"):
             counts[key] = 2
 
     counts[key] += 1
@@ -235,14 +249,13 @@ def test_the_newest_read_counts(cluster, counts, clock):
     assert counts["n"] == 3
 
 
-def test_a_key_that_was_awaited_can_be_assigned(cluster, counts):
-    assert "new" not in counts
-    cluster.run_as_other_client("SET", "counts/new", "1")
+def test_asking_whether_a_key_exists_does_not_hide_a_conflict(cluster, counts):
+    count = counts.get("new", 0)
+    cluster.run_as_other_client("SET", "counts/new", "100")
     assert "new" in counts
 
-    counts["new"] = 7
-
-    assert counts["new"] == 7
+    with pytest.raises(RefusedError):
+        counts["new"] = count + 1
 
 
 def test_update_overwrites_and_keeps_the_expiry_of_what_was_read(store, cluster, counts):

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
-from enum import StrEnum
+from enum import Enum, StrEnum
 from pathlib import Path
 from typing import Annotated, Any, Generic, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
@@ -80,13 +80,14 @@ class User(BaseModel):
 @pytest.mark.parametrize(
     "value_type, value, explanation",
     [
-        (Price, Price(cents=12), r"int at `\$.cents` would change.*no validator"),
+        (Price, Price(cents=12), r"int at `\$.cents` would change.*validator"),
         (list[User], [User(is_banned=True)], r"`\$\[0\].is_banned` would change.*exclude"),
         (
             dict[str, Any],
             {"total": Decimal("9.90")},
             r"Decimal at `\$\['total'\]` would become str",
         ),
+        (Any, Enum("Colour", "RED").RED, "Colour at .* would become int.*its value"),
         (Any, {1: "a"}, "declare the type of a dict's keys"),
         (float | None, float("inf"), "no infinity"),
         (ComparedByIdentity, {"value": 1}, "dict at `\\$` would become ComparedByIdentity"),

@@ -55,8 +55,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     :meth:`aset` work outside such a function.
 
     Elsewhere each operation is a request, and raises the store's errors. A change in place would
-    be lost there, so ``d[key]``, ``setdefault``, ``values`` and ``items`` raise TypeError for a
-    value that can be changed. ``get``, ``get_many``, ``pop`` and ``copy`` return copies.
+    be lost there, so ``d[key]``, ``setdefault``, ``values`` and ``items`` raise RuntimeError for
+    a value that can be changed. ``get``, ``get_many``, ``pop`` and ``copy`` return copies.
 
     If a thread or task assigns to a key that it has read in the last second, the key keeps its
     expiry. If somebody else has changed the key since that read, the assignment raises
@@ -156,12 +156,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         if attempt:
             return attempt.has(full_key)
         exists = bool(self.store.exists(full_key))
-        # The caller learns that the key is missing, or that it is missing no longer, but no value.
-        recent_reads = RecentReads(self.store)
         if not exists:
-            recent_reads.remember({full_key: None})
-        elif recent_reads.recall([full_key]) == {full_key: None}:
-            recent_reads.forget([full_key])
+            RecentReads(self.store).remember({full_key: None})
         return exists
 
     @override
@@ -213,13 +209,10 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     def get_many(self, *keys: str) -> list[V | None]:
         """Return the values of *keys* with one read; None for each key that does not exist."""
-        full_keys = [*map(self._full_key, keys)]
-        if attempt := self._current_attempt():
-            attempt.require_keys(full_keys)
-            return [*map(self.get, keys)]
-        json_by_key = self.store.atomic(lambda: self._attempt().read_json(full_keys))()
-        values = self._decode_all(json_by_key, RecentReads(self.store))
-        return [*map(values.get, keys)]
+        if (attempt := self._current_attempt()) is None:
+            return [*self.store.atomic(self.get_many)(*keys)]
+        attempt.require_keys(map(self._full_key, keys))
+        return [*map(self.get, keys)]
 
     @overload
     def aget(self, key: str) -> Coroutine[Any, Any, V | None]: ...
@@ -382,12 +375,16 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         expected_json = read_json if refuses_conflict else {}
 
         def write() -> None:
-            attempt = self._attempt()
-            if attempt.read_json(expected_json) != expected_json:
-                raise _conflict_error(*expected_json)
+            attempt = self._current_attempt()
+            assert attempt is not None, "this is an atomic function"
             for full_key, value in values.items():
-                if json_value := read_json.get(full_key):
-                    attempt.note_earlier_read(full_key, json_value, self._codec)
+                if (
+                    full_key in expected_json
+                    and attempt.stored_json(full_key) != read_json[full_key]
+                ):
+                    raise _conflict_error(full_key)
+                if read_json.get(full_key) is not None:
+                    attempt.note_earlier_read(full_key)
                 attempt.assign(full_key, value, self._codec)
 
         return self.store._atomic_runner.call_writer(write, recent_reads, expected_json)  # noqa: SLF001 - not for users
@@ -403,7 +400,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         return items
 
     def _refuse_mutable_copy(self, key: str, value: object) -> None:
-        """Raise TypeError if the caller could change *value* in place, and lose that change."""
+        """Raise RuntimeError if the caller could change *value* in place, and lose that change."""
         if self._current_attempt() or (part := find_mutable_part(value)) is None:
             return
         problem = (
@@ -412,7 +409,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
             "value, use a function under @store.atomic"
         )
         _log_once(problem)
-        raise TypeError(f"cannot return the value of {self._full_key(key)!r}: {problem}")
+        # Template engines would take a TypeError or a ValueError for a missing value.
+        raise RuntimeError(f"cannot return the value of {self._full_key(key)!r}: {problem}")
 
     def _recent_reads_of_async_caller(self) -> RecentReads:
         """Identify the caller at once, because ``gather`` awaits a coroutine in another task."""
@@ -440,11 +438,6 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
             )
         return attempt
 
-    def _attempt(self) -> Attempt:
-        attempt = current_attempt(self.store)
-        assert attempt is not None, "the caller is an atomic function"
-        return attempt
-
     def _full_key(self, key: object) -> str:
         if not isinstance(key, str):
             raise TypeError(f"the keys of a ReplicatedDict are strings, not {type(key).__name__}")
@@ -461,13 +454,12 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
 def _conflict_error(full_key: str) -> RefusedError:
     return RefusedError(
-        f"{full_key!r} was not assigned, because it has changed since it was read, and that change "
-        "would be lost. Read and write it in one function under @store.atomic. To overwrite it "
-        "anyway, use update()"
+        f"{full_key!r} was not assigned, because it has changed or expired since it was read. Read "
+        "and write it in one function under @store.atomic. To overwrite it anyway, use update()"
     )
 
 
 @lru_cache(1024)
 def _log_once(problem: str) -> None:
-    """Log a refusal, because Django's templates swallow the exception and show nothing."""
+    """Log a refusal, because operators in Django's templates swallow every exception."""
     log.warning("a ReplicatedDict has refused to return a value: %s", problem)

@@ -1,6 +1,8 @@
 """
 Remembers what each caller has just read from a ``ReplicatedDict``, outside atomic functions.
 
+A call of an atomic function that writes nothing counts as a read.
+
 A *caller* is an asyncio task, or else a thread. If it assigns to a key that it has just read, as
 ``d[key] += 1`` does, it is changing the value and not replacing it. The dict then requires that
 nobody else has changed the key in between, and keeps the key's expiry and unknown fields.

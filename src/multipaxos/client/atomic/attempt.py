@@ -7,7 +7,7 @@ preserves these fields and the key's expiry. So an attempt tracks each object's 
 write replaces everything, as Redis's SET does.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -128,10 +128,15 @@ class Attempt:
             return True
         return key not in self._deleted and self._stored_json(key) is not None
 
-    def read_json(self, keys: Collection[str]) -> JsonByKey:
-        """Return the stored JSON of *keys*, which the function has not used yet."""
-        self.require_keys(keys)
-        return {key: self._stored_json(key) for key in keys}
+    def stored_json(self, key: str) -> str | None:
+        """Return the stored JSON of *key*, which the function has not used yet."""
+        self.require_keys([key])
+        return self._stored_json(key)
+
+    def values_read(self) -> JsonByKey:
+        """Return the JSON of the values that the function has read, and of the missing keys."""
+        stored = {key: self._stored_json(key) for key in self.read_set}
+        return {key: text for key, text in stored.items() if text is None or key in self._read_keys}
 
     def get(self, key: str, codec: Codec) -> Any:
         """Return the value of *key*, which exists: the same object each time."""
@@ -149,15 +154,13 @@ class Attempt:
         cached = self._objects[key]
         if cached.decoded is None and codec.type is not None and type(cached.value) not in SCALARS:
             # The function reads what it has assigned, and may then move it to another key.
+            self._find_replaced_origin(key, codec)
             self._origin_by_key[key] = self._new_restorer(key).assign_origins()
         return cached.value
 
-    def note_earlier_read(self, key: str, json_value: str, codec: Codec) -> None:
-        """Count *key* as read, because the caller has read *json_value* there before the call."""
+    def note_earlier_read(self, key: str) -> None:
+        """Count *key* as read, because the caller has read its value before the call."""
         self._read_keys.add(key)
-        if json_value.startswith(("{", "[")) and (origin := codec.find_origin(key, json_value)):
-            self._origin_by_key[key] = origin
-            self.origins.has_unknown_fields = True
 
     def assign(self, key: str, value: Any, codec: Codec) -> None:
         """Set *key* to *value*, which is encoded only at the end of the attempt."""
@@ -229,10 +232,24 @@ class Attempt:
         # A validator of the value's class may read further keys, which then join the read set.
         for key, (value, codec, decoded) in [*self._objects.items()]:
             if decoded is None or codec.has_changed(key, decoded):
-                json_by_key[key] = codec.encode(key, value)
+                json_value = json_by_key[key] = codec.encode(key, value)
+                if decoded is None and codec.type is not None and json_value.startswith(("{", "[")):
+                    self._find_replaced_origin(key, codec)
         if self.has_all_reads and (self.origins.has_unknown_fields or ORIGIN_REGISTRY.entries):
             self._add_unknown_fields(json_by_key)
         return json_by_key
+
+    def _find_replaced_origin(self, key: str, codec: Codec) -> None:
+        """If the program has read *key* before the call, find the origin of the stored value."""
+        if key in self._origin_by_key:
+            return
+        if not (key in self._read_keys or ORIGIN_REGISTRY.has_value_from(key)):
+            return
+        self.has_all_reads &= self._depend_on(key)
+        if json_value := self._stored_json(key):
+            origin = codec.find_origin(key, json_value) or NO_UNKNOWN_FIELDS
+            self._origin_by_key[key] = origin
+            self.origins.has_unknown_fields |= origin.has_unknown_fields
 
     def _new_restorer(self, key: str) -> UnknownFieldRestorer:
         value, codec, _ = self._objects[key]

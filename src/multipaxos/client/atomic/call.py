@@ -226,5 +226,9 @@ class AtomicCall:
             attempt.remember_origins(is_committed=self._error is None)
         if self._error is not None:
             raise self._error
-        self.recent_reads.note_writes({write.key: write.json_value for write in self.writes})
+        if self.writes:
+            self.recent_reads.note_writes({write.key: write.json_value for write in self.writes})
+        elif attempt:
+            # A function that writes nothing is a read, and its caller may write what it has seen.
+            self.recent_reads.remember(attempt.values_read())
         return self._result

@@ -6,6 +6,7 @@ The explanation names a place and types, but never the data, which may be secret
 
 from collections import deque
 from collections.abc import Mapping
+from enum import Enum
 from typing import Any
 
 from multipaxos.client.codecs.introspection import StructuralCopy, default_of, field_names
@@ -26,13 +27,14 @@ def explain_difference(written: object, read_back: object, path: str = "$") -> s
     if isinstance(written, float) and read_back is None:
         return f"JSON has no infinity or NaN for `{path}`. Store None, or use a Decimal"
     if written_name != read_name:
+        conversion = "Store its value" if isinstance(written, Enum) else "Convert it first"
         return (
-            f"the {written_name} at `{path}` would become {read_name}. Convert it first, or "
-            "declare its exact type there"
+            f"the {written_name} at `{path}` would become {read_name}. {conversion}, or declare "
+            "its exact type there"
         )
     return (
         f"the {written_name} at `{path}` would change. Do not exclude it from the JSON, declare "
-        "the type of a dict's keys, and let no validator or __post_init__ change a value again"
+        "the type of a dict's keys, and let no serializer, validator or __post_init__ change it"
     )
 
 

@@ -103,7 +103,7 @@ def find_mutable_part(value: object) -> object | None:
             continue
         seen_ids.add(id(part))
         if isinstance(part, tuple | frozenset):
-            pending += part
+            pending += () if SCALARS.issuperset(map(type, part)) else part
         elif (names := field_names(type(part))) is not None:
             if not _is_frozen(type(part)):
                 return part

@@ -22,6 +22,10 @@ _OBJECT_BYTES = 100
 """A rough size for an object, without its strings."""
 
 
+class _ValueIds(set[int]):
+    """The ids of the values that were read from one key. The origins of these values keep it."""
+
+
 class OriginRegistry:
     """
     The objects from values with unknown fields that the program still refers to.
@@ -33,6 +37,7 @@ class OriginRegistry:
     def __init__(self) -> None:
         self.entries: dict[int, tuple[object, StoredOrigin]] = {}
         """Each object, or if possible a weak reference to it, with its origin, by id."""
+        self._value_ids = weakref.WeakValueDictionary[str, _ValueIds]()
         self._bytes_until_sweep = SWEEP_BYTES_MIN
 
     def remember(self, objects: Iterable[tuple[object, StoredOrigin]], json_bytes: int) -> None:
@@ -41,11 +46,24 @@ class OriginRegistry:
             self._sweep()
         self._bytes_until_sweep -= json_bytes
         for instance, origin in objects:
+            if origin.key and not origin.path:
+                origin.value_ids = self._value_ids.setdefault(origin.key, _ValueIds())
+                origin.value_ids.add(id(instance))
             reference = instance
             if type(instance).__weakrefoffset__:
                 reference = weakref.ref(instance, partial(self.entries.pop, id(instance)))
             self.entries.setdefault(id(instance), (reference, origin))
             self._bytes_until_sweep -= _OBJECT_BYTES
+
+    def has_value_from(self, key: str) -> bool:
+        """Return whether the program still has a value from *key* that had unknown fields."""
+        for object_id in [*self._value_ids.get(key, ())]:
+            entry = self.entries.get(object_id)
+            if entry and entry[1].key == key and not entry[1].path:
+                is_weak = id(entry[0]) != object_id
+                if is_weak or _find_live_ids([entry[0]], [object_id]):
+                    return True
+        return False
 
     def _sweep(self) -> None:
         """Drop the objects that only their entries keep alive."""

@@ -45,6 +45,8 @@ class StoredOrigin:
     """
     written_identities: dict[str, object] = field(default_factory=dict)
     """The identity that the object got at its last write to each key."""
+    value_ids: set[int] | None = None
+    """For a whole value: the origin registry's index of the values that were read at *key*."""
 
     @property
     def identity(self) -> object:
