@@ -17,6 +17,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Generator, Iterator
+from functools import cached_property
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING
@@ -32,6 +33,13 @@ running_configs: list[pytest.Config] = []
 """The runs of pytest that are under way in this process, and have loaded this plugin in time."""
 isolated_directory = ""
 """The directory of the private cluster, which may not exist yet; empty without isolation."""
+
+_RESET_NOTE = (
+    "join() gave this test a private cluster, which was emptied just before it. Store a test's "
+    "data in a fixture of function scope. To keep data between tests, in the cluster that join() "
+    "names, set multipaxos_isolate = false."
+)
+"""Pytest shows this with a test that fails."""
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
@@ -98,20 +106,16 @@ def _isolate(config: pytest.Config) -> None:
     # Python calls this after the program's own handlers, which may use the store.
     atexit.register(_clean_up, os.getpid())
     if setting is True:
+        from multipaxos.joining.isolated_cluster import private_cluster  # noqa: PLC0415 - see above
+
         Path(isolated_directory).mkdir(mode=0o700)
-        _private_cluster()
+        private_cluster()
 
 
 def _supervisors() -> list[Supervisor]:
     """Return the threads that keep a server running for this process's calls of ``join``."""
     api = sys.modules.get("multipaxos.joining.api")
     return [*api.supervisors.values()] if api else []
-
-
-def _private_cluster() -> IsolatedTestCluster:
-    from multipaxos.joining.isolated_cluster import private_cluster  # noqa: PLC0415 - see above
-
-    return private_cluster()
 
 
 def _clean_up(owner_pid: int) -> None:
@@ -125,10 +129,17 @@ def _clean_up(owner_pid: int) -> None:
 class _ResetPlugin:
     """Empties the private cluster before each test, once some process has joined it."""
 
+    @cached_property
+    def _cluster(self) -> IsolatedTestCluster:
+        from multipaxos.joining.isolated_cluster import IsolatedTestCluster  # noqa: PLC0415
+
+        return IsolatedTestCluster()
+
     @pytest.fixture(autouse=True)
-    def _multipaxos_empty(self) -> None:
+    def _multipaxos_empty(self, request: pytest.FixtureRequest) -> None:
         if os.access(isolated_directory, os.F_OK):  # Unlike os.path.exists, tests rarely mock this.
-            _private_cluster().reset()
+            self._cluster.reset()
+            request.node.add_report_section("setup", "multipaxos", _RESET_NOTE)
 
 
 def _django_reset_plugin() -> ModuleType:

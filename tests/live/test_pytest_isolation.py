@@ -96,3 +96,38 @@ def test_a_plugin_that_a_conftest_loads_isolates_too(machine, run_pytest):
     (machine.folder / "conftest.py").write_text(conftest)
 
     assert not run_pytest(WRITING_TEST, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+
+
+def test_commands_reach_the_same_cluster_before_and_after_a_join(run_pytest):
+    tests = f"""{WRITING_TEST}
+
+def test_later():
+    import os
+    assert os.environ["MULTIPAXOS_CONFIG"] == "for commands.toml"
+"""
+    assert not run_pytest(tests, config="for commands.toml")
+
+
+def test_a_test_that_misses_the_data_of_a_wider_fixture_is_told_why(run_pytest, machine):
+    (machine.folder / "conftest.py").write_text("""
+import pytest
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(call):
+    report = (yield).get_result()
+    if call.when == "call":
+        assert "function scope" in dict(report.sections)["Captured multipaxos setup"]
+""")
+    tests = """
+import multipaxos, pytest
+
+@pytest.fixture(scope="module")
+def store():
+    store = multipaxos.join(timeout_seconds=100)
+    store.set("key", "value")
+    return store
+
+def test_it(store):
+    assert store.get("key") is None
+"""
+    assert not run_pytest(tests)

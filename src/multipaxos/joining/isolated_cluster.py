@@ -39,7 +39,6 @@ class IsolatedTestCluster:
         self._directory = Path(directory)
         os.environ[settings.ISOLATED_VARIABLE] = directory
         settings.isolated_directory = directory
-        os.environ["MULTIPAXOS_CONFIG"] = str(self._directory / CONFIG_FILE)
 
     @cached_property
     def _store(self) -> Store:
@@ -90,5 +89,7 @@ class IsolatedTestCluster:
 
 @cache
 def private_cluster() -> IsolatedTestCluster:
-    """Return this test process's cluster, which the first call creates."""
-    return IsolatedTestCluster()
+    """Return this test process's cluster. The first call also points commands at it."""
+    cluster = IsolatedTestCluster()
+    os.environ["MULTIPAXOS_CONFIG"] = str(Path(settings.isolated_directory, CONFIG_FILE))
+    return cluster
