@@ -209,7 +209,7 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
             cluster.wait_for_status(uid, lambda status: status["rules"]["quota_mib"] == 2048)
 
         run_transactions(clients["C"])
-        with session.value, session:
+        with session.store, session:
             session.renew()
             assert clients["B"].ttl("held/0") == -1  # Now attached to the session's lease key.
         with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:

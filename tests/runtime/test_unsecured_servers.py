@@ -59,7 +59,7 @@ def test_the_refusal_names_only_the_missing_settings(fields: dict[str, Any], rem
         {"cluster_key_file": KEY, "tls": MUTUAL_TLS},
         {"host": "127.0.0.1"},
         {"host": "localhost"},
-        {"options": ServerDefaults(trusted_network=True), "client_password": "x"},
+        {"options": ServerDefaults(trusted_network=True)},
     ],
 )
 def test_a_secured_local_or_trusting_server_starts_in_silence(fields: dict[str, Any]) -> None:
@@ -68,8 +68,10 @@ def test_a_secured_local_or_trusting_server_starts_in_silence(fields: dict[str, 
     assert plaintext_password_warning(server_options(**fields)) is None
 
 
-def test_a_password_without_tls_is_only_a_warning() -> None:
-    options = server_options(cluster_key_file=KEY, client_password="x")
+@pytest.mark.parametrize("is_trusted", [False, True])
+def test_a_password_without_tls_is_only_a_warning(*, is_trusted: bool) -> None:
+    defaults = ServerDefaults(trusted_network=is_trusted)
+    options = server_options(cluster_key_file=KEY, client_password="x", options=defaults)
 
     refuse_unsecured_server(options)
 

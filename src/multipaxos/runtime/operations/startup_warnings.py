@@ -76,10 +76,10 @@ def refuse_unsecured_server(options: ServerOptions) -> None:
 
 
 def plaintext_password_warning(options: ServerOptions) -> str | None:
-    """Say what to do if clients' passwords cross an untrusted network in plain text, or None."""
+    """Say what to do if clients' passwords cross the network in plain text, or None."""
     config = options.config
     is_plaintext = _asks_for_passwords(config) and config.tls is None
-    if is_plaintext and not options.trusts_network and _is_reachable(options.client_address):
+    if is_plaintext and _is_reachable(options.client_address):
         return (
             "anybody in its network can read the password in transit: set [tls] in the "
             "configuration"
