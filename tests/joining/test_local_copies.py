@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from multipaxos.client import NotReachableError
-from multipaxos.joining import copy_conditions
-from multipaxos.joining.local_copies import Copies
+from multipaxos.django import copy_conditions
+from multipaxos.django.local_copies import Copies
 from multipaxos.system import change_table
 from multipaxos.system.change_table import FILE_NAME, ChangeTable, why_unsupported
 

@@ -9,30 +9,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from kombu.transport import redis
-from redis.exceptions import ClusterDownError, ResponseError
+from redis.exceptions import ResponseError
 
+from multipaxos.django import delivery
 from multipaxos.django.stores import broker_url
-
-OUTAGE_CODES = ("CLUSTERDOWN", "UNKNOWN")
-"""Before release 6, redis-py raises a plain ResponseError for both."""
-
-
-class _QoS(redis.QoS):
-    def append(self, message: Any, delivery_tag: str) -> None:
-        """Record a task as taken. It has left its queue, so giving up would lose it."""
-        while True:
-            try:
-                super().append(message, delivery_tag)
-            except ResponseError as error:
-                has_code = any(code in str(error) for code in OUTAGE_CODES)
-                if not (has_code or isinstance(error, ClusterDownError)):
-                    raise
-            else:
-                return
-
-
-class _Channel(redis.Channel):
-    QoS = _QoS
 
 
 class Transport(redis.Transport):
@@ -42,7 +22,7 @@ class Transport(redis.Transport):
     Celery also creates it for tasks that run eagerly, which need no cluster.
     """
 
-    Channel = _Channel
+    Channel = delivery.Channel
     connection_errors = (*redis.Transport.connection_errors, ResponseError)
     """After one of these errors, a worker connects again."""
     can_parse_url = True

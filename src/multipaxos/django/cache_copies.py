@@ -9,8 +9,8 @@ from multipaxos import ConfigError
 from multipaxos.client import ClientError
 from multipaxos.django import options
 from multipaxos.django.circuit_breaker import breaker
-from multipaxos.django.stores import join_now, store
-from multipaxos.joining.local_copies import Copies
+from multipaxos.django.local_copies import Copies
+from multipaxos.django.stores import cluster, join_now
 from multipaxos.joining.settings import JoinSettings, is_isolated
 from multipaxos.system.change_table import ChangeTable, why_unsupported
 from multipaxos.system.clock import boot_seconds
@@ -70,9 +70,9 @@ class CacheCopies:
             return
         self._next_inquiry_at = now + INQUIRY_SECONDS
         # This import is slow, and most projects use no copies.
-        from multipaxos.joining.copy_conditions import allow_copies  # noqa: PLC0415
+        from multipaxos.django.copy_conditions import allow_copies  # noqa: PLC0415
 
-        allow = partial(allow_copies, store, settings, self._database)
+        allow = partial(allow_copies, cluster, settings, self._database)
         with suppress(RuntimeError):  # Python is exiting.
             start_daemon(partial(self._inquire, allow))
 

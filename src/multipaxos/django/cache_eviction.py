@@ -8,9 +8,9 @@ from functools import partial
 from random import SystemRandom
 
 from multipaxos.client import Store
+from multipaxos.client.lazy_store import LazyStore
 from multipaxos.django import options
 from multipaxos.django.stores import TIMEOUT_SECONDS
-from multipaxos.joining.clients import database_bytes
 from multipaxos.joining.eviction import KEYS_PER_ROUND_MAX, CacheUsage, choose_victims
 
 PREFIX = b"django-cache/"
@@ -32,13 +32,13 @@ def is_check_due(written_bytes: int) -> bool:
     return _random.random() * bytes_per_check < written_bytes
 
 
-def evict(store: Store) -> int:
+def evict(store: LazyStore) -> int:
     """Delete entries if the database is too large, and return their number. Raises ClientError."""
     call = partial(store.call, timeout_seconds=TIMEOUT_SECONDS)
     bytes_max = options.cache_bytes_max()
     evicted_count = 0
     for _ in range(ROUNDS_MAX):
-        size = database_bytes(store, options.databases()["cache"])
+        size = store.size_bytes()
         if size <= bytes_max:
             break
         count = CacheUsage(size, store.size()).victim_count(bytes_max)

@@ -12,7 +12,8 @@ from typing import Any, Self
 
 from typing_extensions import override
 
-from multipaxos.django.stores import FailFastStore, store
+from multipaxos.client.lazy_store import LazyStore
+from multipaxos.django.stores import cluster
 from multipaxos.recipes import Lock, LockLostError, Session
 from multipaxos.system.clock import boot_seconds
 
@@ -27,7 +28,7 @@ TIMEOUT_SECONDS_MIN = 0.1
 LEASE_SECONDS = 30.0
 """A lock without a timeout survives an outage of a third of this time."""
 
-_store = FailFastStore(store.open)
+_store = LazyStore(cluster.open, outage=cluster.outage, fails_fast=True)
 _session = Session(_store, lease_seconds=LEASE_SECONDS)
 """Renews all of this process's locks that have no timeout."""
 _session.start()

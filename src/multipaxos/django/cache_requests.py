@@ -10,8 +10,8 @@ from multipaxos.django.cache_copies import cache_copies
 from multipaxos.django.cache_eviction import PREFIX, evict, is_check_due
 from multipaxos.django.circuit_breaker import breaker
 from multipaxos.django.stores import TIMEOUT_SECONDS
-from multipaxos.joining.clients import only_if_exists
 from multipaxos.joining.eviction import charged_bytes
+from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 
@@ -88,9 +88,10 @@ def call(*command: Any) -> Any:
     return breaker.store.call(*command, timeout_seconds=TIMEOUT_SECONDS)
 
 
-def call_if_exists(*command: Any) -> Any:
-    """Return the result or Failure of *command*, or None if its key is missing."""
-    results = call(*only_if_exists(*command))
+def call_if_exists(name: str, key: Any, *arguments: Any) -> Any:
+    """Return the result or Failure of the command *name*, or None if *key* is missing."""
+    exists = expect_result(("EXISTS", key), 1)
+    results = call(*pack_conditional_transaction([exists], [(name, key, *arguments)]))
     return None if results is None else results[0]
 
 

@@ -20,7 +20,7 @@ from math import inf
 from multipaxos.client import ClientError, NotReachableError
 from multipaxos.django.cache_eviction import PREFIX, delete_keys, delete_matching
 from multipaxos.django.dropped_keys import DroppedKeysFile, delete_listed_keys, left_files
-from multipaxos.django.stores import TIMEOUT_SECONDS, FailFastStore, open_part, outages
+from multipaxos.django.stores import TIMEOUT_SECONDS, store_of
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
@@ -87,7 +87,8 @@ class CircuitBreaker:
     """One for each process, because Django makes a cache object for each thread or request."""
 
     def __init__(self) -> None:
-        self.store = FailFastStore(lambda: open_part("cache"), MISS_AFTER_SECONDS)
+        self.store = store_of("cache")
+        self.store.timeout_seconds = MISS_AFTER_SECONDS
         """The cache's database. By default, its calls time out quickly."""
         self._periods: dict[int, _OpenPeriod] = {}
         """The current period, by process id. A forked child leaves its parent's period alone."""
@@ -118,7 +119,7 @@ class CircuitBreaker:
 
     def wait_until_closed(self) -> None:
         """Raise NotReachableError in an outage, or unless the breaker closes in the usual time."""
-        outages.raise_if_out()
+        self.store.outage.raise_if_out()
         period = self._current_period()
         if period and not period.ended.wait(TIMEOUT_SECONDS):
             raise NotReachableError(f"the cache cannot reach its cluster: {period.reason}")

@@ -6,8 +6,11 @@ from datetime import UTC, datetime
 from typing import Any
 
 from multipaxos.client import ClientError
+from multipaxos.client.lazy_store import open_database
 from multipaxos.django import jobs, options
-from multipaxos.django.stores import join_now, store
+from multipaxos.django.cluster_status import fetch_statuses
+from multipaxos.django.copy_conditions import why_no_copies
+from multipaxos.django.stores import join_now, joined_store
 from multipaxos.health.alarms import alarm_sentences, warning_sentences
 from multipaxos.health.statuses import (
     StatusResponses,
@@ -16,9 +19,6 @@ from multipaxos.health.statuses import (
     newest_status,
     successful_statuses,
 )
-from multipaxos.joining.clients import open_database
-from multipaxos.joining.cluster_status import fetch_statuses
-from multipaxos.joining.copy_conditions import why_no_copies
 from multipaxos.recipes.scheduling.status import ScheduleStatus, read_schedules
 from multipaxos.system.clock import wall_milliseconds
 
@@ -80,7 +80,7 @@ def _size_rows(responses: StatusResponses) -> Iterator[tuple[str, int, float | N
 def _schedule_rows() -> list[dict[str, Any]]:
     keys = jobs.declared_keys()
     try:
-        with closing(open_database(store, 0, SCHEDULES_SECONDS)) as quick_store:
+        with closing(open_database(joined_store(), 0, SCHEDULES_SECONDS)) as quick_store:
             statuses = [*read_schedules(quick_store, keys, now=wall_milliseconds() / 1000)]
     except ClientError:
         return [_problem_row(key, "unknown: the cluster does not answer") for key in keys]

@@ -3,10 +3,10 @@
 import os
 from functools import cached_property
 
+from multipaxos.client.lazy_store import open_database
 from multipaxos.django import options
-from multipaxos.django.stores import outages, store
+from multipaxos.django.stores import cluster, joined_store
 from multipaxos.joining.claims import Claim
-from multipaxos.joining.clients import open_database
 from multipaxos.joining.settings import is_isolated
 from multipaxos.system.fork_guard import ForkGuard
 
@@ -29,8 +29,8 @@ class SessionClaim:
     def ensure(self) -> None:
         """Return once the claim has been made, and keep it. Raises ClientError."""
         if not (self._claim.has_arrived or is_isolated()):
-            outages.raise_if_out()
-            self._claim.renew(store)
+            cluster.outage.raise_if_out()
+            self._claim.renew(cluster)
         self.keep()
 
     def keep(self) -> None:
@@ -39,7 +39,7 @@ class SessionClaim:
         if self._renewing_pid == pid or is_isolated():
             return
         # gevent may yet patch this process, so the thread shares no connection with the project.
-        own_store = open_database(store, 0, TIMEOUT_SECONDS)
+        own_store = open_database(joined_store(), 0, TIMEOUT_SECONDS)
         self._renewing_pid = pid
         # Under gevent, a forked child inherits the loop.
         self._claim.keep(own_store, is_needed=lambda: os.getpid() == pid, guard=self._fork_guard)

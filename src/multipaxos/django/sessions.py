@@ -14,13 +14,13 @@ from typing import Any
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 
 from multipaxos.django.session_claim import session_claim
-from multipaxos.django.stores import FailFastStore, open_part
+from multipaxos.django.stores import store_of
 
 PREFIX = "django-session/"
 KEY_LENGTH_MAX = 255
 """A longer cookie names no session. Django's keys have 32 characters."""
 
-_store = FailFastStore(lambda: open_part("sessions"))
+_store = store_of("sessions")
 
 
 class SessionStore(SessionBase):

@@ -1,98 +1,86 @@
-"""The app's stores, which join the cluster at their first use, and report their timeouts."""
+"""The app's stores, which join the cluster at their first use."""
 
+import os
 from asyncio import get_running_loop
-from typing import Any
+from contextlib import suppress
+from functools import cache
+from threading import RLock
 
 from django.core.exceptions import ImproperlyConfigured
-from typing_extensions import override
 
 from multipaxos import ConfigError
-from multipaxos.client import BadArgumentError, NotReachableError, Outcome, Store
+from multipaxos.client import BadArgumentError, ClientError, Store
+from multipaxos.client.lazy_store import LazyStore
 from multipaxos.django import isolation, options
-from multipaxos.django.outage import OutageDetector
-from multipaxos.joining.api import join, start_proxy, supervisor_of
-from multipaxos.joining.clients import LazyStore, await_lone_server, open_database, why_unanswered
-from multipaxos.joining.local_ports import await_free_ports
-from multipaxos.joining.settings import JoinSettings, read_settings
+from multipaxos.django.local_ports import await_free_ports
+from multipaxos.joining import settings as join_settings
+from multipaxos.joining.api import ISOLATED_TIMEOUT_SECONDS, join, start_proxy, supervisor_of
+from multipaxos.joining.settings import JoinSettings, is_isolated, read_settings
+from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.threads import gevent_safe_sleep_function
 
 TIMEOUT_SECONDS = 5.0
-"""How long a call waits for the cluster, unless it may miss instead."""
+"""How long a call waits for the cluster."""
+SERVER_START_SECONDS_MAX = 30.0
+START_PROBE_SECONDS = 1.0
+START_POLL_SECONDS = 0.05
+
+_joined_stores: dict[str, Store] = {}
+"""The store of each cluster. A parallel test worker leaves its parent's cluster."""
+_join_locks: dict[int, RLock] = {}
+"""A lock for each process, because the parent's lock may have been held at a fork."""
 
 
-class AppStore(LazyStore):
-    """A lazy store that tests cannot use on real data. Its use may raise ImproperlyConfigured."""
-
-    @override
-    def open(self) -> Store:
-        isolation.refuse_tests_on_real_data()
-        return super().open()
-
-    @override
-    def execute(self, *command: Any, timeout_seconds: float | None = None) -> Outcome:
-        """Run *command* like :meth:`multipaxos.Store.execute`."""
-        seconds = self.timeout_seconds if timeout_seconds is None else timeout_seconds
-        answer_count = outages.answer_count
-        try:
-            outcome = super().execute(*command, timeout_seconds=timeout_seconds)
-        except NotReachableError as error:
-            if outages.answer_count == answer_count:
-                outages.record_timeout(seconds, str(error))
-            raise
-        reason = why_unanswered(outcome)
-        if reason is None:
-            outages.record_answer()
-        elif outages.answer_count == answer_count:
-            outages.record_timeout(seconds, reason)
-        return outcome
-
-
-class FailFastStore(AppStore):
-    """A store whose calls raise at once during an outage."""
-
-    @override
-    def execute(self, *command: Any, timeout_seconds: float | None = None) -> Outcome:
-        outages.raise_if_out()
-        return super().execute(*command, timeout_seconds=timeout_seconds)
-
-
-class _ProjectStore(AppStore):
-    def __init__(self) -> None:
-        super().__init__(self._join)
-        self._awaits_server = True
-        self._has_warned_of_event_loop = False
-
-    @override
-    def execute(self, *command: Any, timeout_seconds: float | None = None) -> Outcome:
-        if not self._has_warned_of_event_loop and _is_in_event_loop():
-            self._has_warned_of_event_loop = True
-            log.warning(
-                "multipaxos.django.store was called from async code, and blocks the event loop "
-                "until the cluster answers. In an async view, call the store, its dicts and its "
-                "atomic functions through sync_to_async"
-            )
-        return super().execute(*command, timeout_seconds=timeout_seconds)
-
-    def _join(self) -> Store:
+def joined_store() -> Store:
+    """Join unless this process has joined. It does not wait, and raises ImproperlyConfigured."""
+    isolation.refuse_tests_on_real_data()
+    if joined := _joined_stores.get(join_settings.isolated_directory):
+        return joined
+    with _join_locks.setdefault(os.getpid(), RLock()):
         options.require_app()
         isolation.isolate_if_test_program()
-        try:
-            settings = read_settings()
-            await_free_ports(settings)
-            joined = join()
-        except (BadArgumentError, ConfigError, OSError) as error:
-            message = str(error).replace("pass peers, or ", "")
-            raise ImproperlyConfigured(f"multipaxos cannot join its cluster: {message}") from None
-        self._settings = settings
-        if self._awaits_server:
-            # Otherwise the first call of a command on a laptop could time out.
-            await_lone_server(joined)
-        return joined
+        if join_settings.isolated_directory not in _joined_stores:
+            _joined_stores[join_settings.isolated_directory] = _join()
+        return _joined_stores[join_settings.isolated_directory]
 
-    def _join_without_waiting(self) -> JoinSettings:
-        self._awaits_server = False
-        self.open()
-        return self._settings
+
+def _join() -> Store:
+    try:
+        await_free_ports(read_settings())
+        return join(timeout_seconds=ISOLATED_TIMEOUT_SECONDS if is_isolated() else TIMEOUT_SECONDS)
+    except (BadArgumentError, ConfigError, OSError) as error:
+        message = str(error).replace("pass peers, or ", "")
+        raise ImproperlyConfigured(f"multipaxos cannot join its cluster: {message}") from None
+
+
+def join_now() -> JoinSettings:
+    """Do as :func:`joined_store`, but return the settings."""
+    return supervisor_of(joined_store()).settings
+
+
+def _started_store() -> Store:
+    return _await_start(joined_store())
+
+
+@cache
+def _await_start(joined: Store) -> Store:
+    """Wait while this replica's server is starting, unless the cluster answers without it."""
+    supervisor = supervisor_of(joined)
+    sleep = gevent_safe_sleep_function()
+    deadline = boot_seconds() + SERVER_START_SECONDS_MAX
+    while supervisor.is_server_starting and boot_seconds() < deadline:
+        with suppress(ClientError):
+            joined.exists("", timeout_seconds=START_PROBE_SECONDS)
+            break
+        sleep(START_POLL_SECONDS)
+    return joined
+
+
+def _projects_store() -> Store:
+    if _is_in_event_loop():
+        _warn_once_of_event_loop()
+    return _started_store()
 
 
 def _is_in_event_loop() -> bool:
@@ -103,22 +91,26 @@ def _is_in_event_loop() -> bool:
     return True
 
 
-store = _ProjectStore()
+@cache
+def _warn_once_of_event_loop() -> None:
+    log.warning(
+        "multipaxos.django.store was called from async code, and blocks the event loop "
+        "until the cluster answers. In an async view, call the store, its dicts and its "
+        "atomic functions through sync_to_async"
+    )
+
+
+cluster = LazyStore(_started_store)
+"""Database 0, for the app itself. Its ``outage`` is the only one in this process."""
+store = LazyStore(_projects_store, outage=cluster.outage)
 """The project's store, for dicts, atomic functions and recipes. It joins at its first use."""
-outages = OutageDetector(probe=LazyStore(lambda: open_database(store, 0)))
 
 
-def join_now() -> JoinSettings:
-    """Join unless this process has joined, and return the settings. It does not wait."""
-    return store._join_without_waiting()  # noqa: SLF001 - not for users
-
-
-def open_part(part: str) -> Store:
-    """Return a store with its own connections to the database of *part*, such as "cache"."""
-    return open_database(store, options.databases()[part])
+def store_of(part: str) -> LazyStore:
+    """Return a store of the database of *part*, such as "cache". In an outage, it fails at once."""
+    return cluster.database(lambda: options.databases()[part], fails_fast=True)
 
 
 def broker_url() -> str:
     """Join, and return the Redis URL of the broker's database, which this process then claims."""
-    join_now()
-    return start_proxy(supervisor_of(store), options.databases()["broker"], cache_mib=None)
+    return start_proxy(supervisor_of(joined_store()), options.databases()["broker"], cache_mib=None)

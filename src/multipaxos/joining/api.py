@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
-from multipaxos.client.deferred_value import DeferredValue
 from multipaxos.client.errors import BadArgumentError, ClientError
+from multipaxos.client.lazy_store import LazyStore
 from multipaxos.client.servers import check_timeout
 from multipaxos.client.sessions.master_route import MasterRoute
 from multipaxos.client.sessions.pool import SessionPool
@@ -152,7 +152,7 @@ def redis_url(
 
 def supervisor_of(store: object) -> Supervisor:
     """Return the supervisor of a *store* from ``join``. Raises BadArgumentError."""
-    if isinstance(store, DeferredValue):
+    if isinstance(store, LazyStore):
         store = store.open()
     for supervisor in [*supervisors.values()]:  # Copied, because another thread may call join.
         if supervisor.owns_store(store):

@@ -30,6 +30,7 @@ from multipaxos.joining.directory import (
     LINGER_SECONDS,
     PROXY_LOCK_FILE,
     SERVER_LOCK_BYTE,
+    STARTING,
     ByteLocks,
     ServerStatus,
     network_namespace_id,
@@ -68,7 +69,7 @@ def _run_server(directory: Path, launch_config: dict[str, Any]) -> int:
     failure = read_status(directory).failure
     status = ServerStatus(
         fingerprint,
-        trouble="is starting",
+        trouble=STARTING,
         failure=failure,
         has_ended=False,
         network=network_namespace_id(),

@@ -63,6 +63,8 @@ DROPPED_KEYS_FILE = "cache-{database}.dropped-{id}"
 """The keys of Django's cache that a process could not write, and that must be deleted."""
 CERTIFICATE_FILE = "replica.pem"
 """The server's certificate and key. Each start of the server makes new ones."""
+STARTING = "is starting"
+"""The trouble in the status of a server that does not listen yet."""
 STOPPED_SUFFIX = ".stopped"
 """The file with the server's uid and this suffix says why a restart would not help."""
 

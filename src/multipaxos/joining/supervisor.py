@@ -25,6 +25,7 @@ from multipaxos.joining.directory import (
     LOG_FILE,
     LOG_FORWARDER_LOCK_BYTE,
     SERVER_LOCK_BYTE,
+    STARTING,
     ByteLocks,
     network_namespace_id,
     read_status,
@@ -140,6 +141,14 @@ class Supervisor:
     def declared_databases(self) -> dict[int, float | None]:
         """The ``cache_mib`` of each database that this process uses through the proxy."""
         return self._databases.sizes_mib.copy()
+
+    @property
+    def is_server_starting(self) -> bool:
+        """Whether this replica's server is about to be launched, or does not listen yet."""
+        if self._problem or self._settings.is_server_disabled:
+            return False
+        status = read_status(self._directory)
+        return status.trouble == STARTING if self._has_server else not status.failure
 
     def owns_store(self, store: object) -> bool:
         """Return whether *store* is an open store of this replica."""

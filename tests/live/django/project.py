@@ -11,18 +11,17 @@ django.setup()
 from django.core.cache import cache, caches
 from multipaxos import ClientError, redis_url
 from multipaxos.django import cache_eviction, cache_lock, cache_requests, circuit_breaker
-from multipaxos.django import outage as outage_module, sessions, store
-from multipaxos.django.stores import outages
-from multipaxos.joining import clients
+from multipaxos.client import lazy_store, outage as outage_module
+from multipaxos.django import sessions, store, stores
 
 raises = unittest.TestCase().assertRaisesRegex
-store.timeout_seconds = sessions._store.timeout_seconds = {WAIT_SECONDS_MAX}
+outages = store.outage
+stores.TIMEOUT_SECONDS = {WAIT_SECONDS_MAX}
 circuit_breaker.breaker.store.timeout_seconds = {WAIT_SECONDS_MAX}
-cache_lock._store.timeout_seconds = {WAIT_SECONDS_MAX}
 cache_eviction.TIMEOUT_SECONDS = cache_requests.TIMEOUT_SECONDS = {WAIT_SECONDS_MAX}
 
 def open_database(number, seconds):
-    return clients.open_database(store, number, seconds)
+    return lazy_store.open_database(store.open(), number, seconds)
 
 def wait_until(condition):
     while not condition():

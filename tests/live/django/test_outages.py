@@ -121,7 +121,7 @@ def time_out_on_writes(self, *command, **options):
     return Unknown(reason="too slow")
 
 Store.execute = time_out_on_writes
-outages.record_timeout = None
+outage_module.start_daemon = None
 with raises(ClientError, "too slow"):
     cache.add("a", 1)
 """)
@@ -172,10 +172,12 @@ def test_an_outage_ends_even_if_the_process_lacks_threads_or_descriptors(project
     project.run_script("""
 from unittest.mock import patch
 with patch.object(outage_module, "start_daemon", side_effect=RuntimeError):
+    outages._answered_at = -1e9
     outages.record_timeout(1000, "no answer")
 assert cache.add("a", 1)
 
-with patch.object(outage_module, "find_working_server", side_effect=[OSError] * 2 + [None] * 2):
+with patch.object(outages, "_probe", side_effect=[OSError] * 2 + [None] * 2):
+    outages._answered_at = -1e9
     outages.record_timeout(1000, "no answer")
     wait_until(lambda: not outages._silences)
 assert cache.add("b", 1)

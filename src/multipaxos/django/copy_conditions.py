@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from multipaxos.client.value import Store
+from multipaxos.client import Store
+from multipaxos.django.cluster_status import fetch_statuses
 from multipaxos.health.statuses import StatusResponses, successful_statuses
-from multipaxos.joining.cluster_status import fetch_statuses
 from multipaxos.joining.identity import ClientOnly, find_local_entry
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.machines.keyspace.copy_rule import RULE_KEY_BY_DATABASE, switch_on_command

@@ -1,18 +1,19 @@
 """
 Finds out that the cluster is out, so that requests fail at once instead of occupying web workers.
 
-A *silence* begins with a call that times out, if no other call was answered meanwhile. Any answer
-ends it, and threads keep asking for one. After five seconds, the silence counts as an outage. A
-failover is shorter, and a slow cluster answers some calls.
+A *silence* begins with a call that times out, if no call was answered in its second half. (A master
+that has lost its majority still answers reads for a moment.) Any answer ends the silence, and
+threads keep asking for one. After five seconds, the silence counts as an outage. A failover is
+shorter, and a slow cluster answers some calls.
 """
 
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 
-from multipaxos.client import NotReachableError, Store
-from multipaxos.joining.clients import find_working_server
+from multipaxos.client.errors import NotReachableError
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
 
@@ -28,12 +29,13 @@ class _Silence:
     reason: str
 
 
-class OutageDetector:
-    """Watches the calls of one process. *probe* is a store that no other code uses."""
+class Outage:
+    """What one process knows of an outage. *probe* takes a timeout, and raises unless answered."""
 
-    def __init__(self, probe: Store) -> None:
-        self.answer_count = 0
+    def __init__(self, probe: Callable[[float], object]) -> None:
+        """Begin without an outage."""
         self._probe = probe
+        self._answered_at = -inf
         self._silences: dict[int, _Silence] = {}
         """The current silence, by process id. A forked child has none of its parent's threads."""
 
@@ -48,12 +50,15 @@ class OutageDetector:
 
     def record_answer(self) -> None:
         """Record that the cluster has answered a call."""
-        self.answer_count += 1
+        self._answered_at = boot_seconds()
         self._silences.pop(os.getpid(), None)
 
     def record_timeout(self, seconds: float, reason: str) -> None:
-        """Record that a call has waited for *seconds*, in which no call was answered."""
-        new_silence = _Silence(boot_seconds() - seconds, reason)
+        """Record that a call with a timeout of *seconds* has got no answer."""
+        now = boot_seconds()
+        if self._answered_at > now - seconds / 2:
+            return
+        new_silence = _Silence(now - seconds, reason)
         # If two threads get here at once, setdefault gives both the same silence.
         silence = self._silences.setdefault(os.getpid(), new_silence)
         silence.began_at = min(silence.began_at, new_silence.began_at)
@@ -70,7 +75,7 @@ class OutageDetector:
     ) -> None:
         while self._silences.get(os.getpid()) is silence:
             try:
-                find_working_server(self._probe, timeout_seconds)
+                self._probe(timeout_seconds)
             except Exception as error:  # noqa: BLE001 - the process may also lack descriptors
                 silence.reason = str(error)
                 sleep(RETRY_SECONDS)
