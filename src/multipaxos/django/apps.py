@@ -1,6 +1,9 @@
 """The app's configuration, which Django finds by this module's name."""
 
+import sys
 from contextlib import suppress
+from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
 from django.apps import AppConfig
@@ -28,5 +31,7 @@ class MultipaxosConfig(AppConfig):
         checks.register(check_deployment, deploy=True)
         if isolation.is_test_program():  # It runs no system checks.
             options.check_no_broker_url()
+        if "celery.concurrency" in sys.modules and find_spec("redis"):  # It may become a worker.
+            import_module("multipaxos.django.celery_worker")
         with suppress(ImproperlyConfigured):  # The checks report an invalid value.
             reserve_databases(options.occupied_databases())

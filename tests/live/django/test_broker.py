@@ -7,24 +7,6 @@ from tests.live.test_join_guide import DJANGO_GUIDE
 
 pytestmark = pytest.mark.live
 
-# The proxy sends these errors only after 30 seconds.
-FAIL_ONCE = """
-import redis
-from kombu.transport.redis import Channel, QoS
-
-def fail_once(owner, name, error):
-    original = getattr(owner, name)
-
-    def fail(*arguments, **keywords):
-        setattr(owner, name, original)
-        print("outage in", name)
-        raise error
-
-    setattr(owner, name, fail)
-
-fail_once(Channel, "_brpop_start", redis.exceptions.ClusterDownError("not done"))
-fail_once(QoS, "append", redis.connection.DefaultParser.parse_error({reply!r}))
-"""
 (SETTINGS,) = (block.text for block in blocks_in(DJANGO_GUIDE) if block.kind == "python settings")
 CHORD_TASKS = """
 import time
@@ -88,17 +70,6 @@ class First(TestCase):
 class Second(First):
     pass
 """
-
-
-@pytest.mark.parametrize("reply", ["UNKNOWN no server has answered", "CLUSTERDOWN not done"])
-def test_a_worker_continues_and_keeps_the_task_that_it_has_taken(project, reply):
-    project.append("hall/tasks.py", FAIL_ONCE.format(reply=reply))
-    worker = project.start("celery --app hall.tasks worker --concurrency 1", peers=project.peers)
-
-    project.run_script("from hall.tasks import send_ticket; send_ticket.delay('1A', 'Ada')")
-
-    worker.wait_for("ticket: 1A for Ada")
-    assert worker.printed.count("outage in") == 2
 
 
 def test_a_chat_and_a_chord_go_on_through_a_killed_master_and_a_full_cache(project):

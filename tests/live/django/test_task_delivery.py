@@ -1,0 +1,285 @@
+"""What becomes of a Celery task when its process, its worker or its connection dies."""
+
+import os
+import signal
+
+import pytest
+from tests.live.django.project import DjangoProject
+from tests.live.join_harness import WAIT_SECONDS_MAX, poll_until
+
+pytestmark = pytest.mark.live
+
+TASKS = """
+import ctypes, signal, sys
+import redis
+from celery import signals
+from celery.exceptions import Reject
+from multipaxos.django import stores
+
+def note(name):
+    with open("runs", "a") as runs:
+        runs.write(f"{name}\\n")
+    return open("runs").read().split().count(name)
+
+def work(name, until="runs"):
+    note(name)
+    while not os.path.exists(until):
+        ctypes.CDLL(None).usleep(50_000)  # Under gevent, it stalls all greenlets.
+    return name
+
+late = app.task(name="late")(work)
+early = app.task(name="early", acks_late=False)(work)
+late.name, early.name  # Binds both before Django loads the app.
+
+@app.task
+def crash(group=False):
+    note("crash")
+    os.kill(0 if group else os.getpid(), signal.SIGKILL)
+
+@app.task(bind=True, max_retries=None)
+def insist(self, how):
+    if note(how) < 5:
+        raise Reject(requeue=True) if how == "reject" else self.retry(countdown=0)
+
+@signals.worker_ready.connect
+def report(**_):
+    print("acks late:", late.acks_late, early.acks_late, crash.acks_late, file=sys.__stdout__)
+
+def broker():
+    return redis.Redis.from_url(stores.broker_url())
+"""
+LOSE_A_REPLY = """
+parse_response = redis.Redis.parse_response
+
+def lose_a_reply(client, connection, command, **options):
+    reply = parse_response(client, connection, command, **options)
+    if command == "BLMOVE" and reply and b"unseen" in reply and note("lost") == 1:
+        {}
+    return reply
+
+redis.Redis.parse_response = lose_a_reply
+"""
+SCRIPT = """
+from hall.tasks import *
+def is_drained():
+    return not broker().keys("*unacked_[ab]*")
+"""
+
+
+class CeleryProject(DjangoProject):
+    def __init__(self, machine):
+        super().__init__(machine)
+        self.append("hall/tasks.py", TASKS)
+        self.configure('CELERY_RESULT_BACKEND = "multipaxos.django.results:Backend"')
+        (machine.folder / "runs").touch()
+        # The server outlives the workers that the tests kill.
+        self.start_script(
+            "stores.broker_url(); store.get('up'); print('up'); time.sleep(600)"
+        ).wait_for("up")
+
+    def set_options(self, **options):
+        self.configure(f"CELERY_BROKER_TRANSPORT_OPTIONS = {options}")
+
+    def start_worker(self, options="--concurrency 1"):
+        command = f"celery --app hall.tasks worker --without-mingle --without-gossip {options}"
+        return self.start(command, peers=self.peers)
+
+    def send(self, source):
+        return self.run_script(SCRIPT + source)
+
+    def runs(self):
+        return (self.machine.folder / "runs").read_text().split()
+
+    def wait_for_runs(self, name, times=1):
+        poll_until(lambda: self.runs().count(name) >= times)
+
+    def touch(self, name):
+        (self.machine.folder / name).touch()
+
+
+@pytest.fixture
+def project(machine):
+    return CeleryProject(machine)
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_running_prefetched_and_delayed_tasks_survive_their_worker(project, number):
+    project.set_options(visibility_timeout=1, global_keyprefix="hall:")
+    worker = project.start_worker("--concurrency 2 --queues celery,other")
+    project.send("""
+late.delay("running", until="go")
+early.delay("early", until="go")
+wait_until(lambda: len(open("runs").read().split()) == 2)
+late.apply_async(["prefetched"], queue="other", priority=5)
+late.apply_async(["delayed"], countdown=3600)
+wait_until(lambda: sum(map(broker().llen, broker().keys("hall:unacked_by:*"))) == 3)
+""")
+
+    os.killpg(worker.process.pid, number)
+    worker.process.wait(WAIT_SECONDS_MAX)
+    project.touch("go")
+    heir = project.start_worker("--concurrency 1 --queues celery,other --loglevel INFO")
+
+    heir.wait_for("received", times=3)
+    heir.wait_for("succeeded", times=2)
+    assert sorted(project.runs()) == ["early", "prefetched", "running", "running"]
+
+
+@pytest.mark.parametrize("start_method", ["fork", "spawn"])
+def test_a_task_that_kills_its_process_fails_after_three_attempts(project, start_method):
+    project.configure(f"CELERY_WORKER_POOL_START_METHOD = {start_method!r}")
+    project.configure("CELERY_WORKER_LOST_WAIT = 0.1")
+    project.configure(f"CELERY_WORKER_PROC_ALIVE_TIMEOUT = {WAIT_SECONDS_MAX}")
+    worker = project.start_worker()
+
+    project.send("""
+with raises(Exception, "died in all 3 attempts"):
+    crash.delay().get()
+wait_until(is_drained)
+""")
+
+    assert project.runs() == ["crash"] * 3
+    worker.wait_for("raised unexpected: MaxRetriesExceededError")
+
+
+def test_a_task_that_kills_its_worker_uses_up_no_attempt_of_a_prefetched_task(project):
+    project.set_options(visibility_timeout=0.5)
+    project.send("""
+crash.apply_async([True], task_id="crash")
+late.apply_async(["neighbour"], task_id="neighbour")
+""")
+
+    for _ in range(3):
+        project.start_worker("--pool threads --concurrency 1").process.wait(WAIT_SECONDS_MAX)
+    project.start_worker("--pool threads --concurrency 1")
+
+    project.send("""
+assert app.AsyncResult("neighbour").get() == "neighbour"
+with raises(Exception, "died in all 3 attempts"):
+    app.AsyncResult("crash").get()
+""")
+    assert project.runs().count("crash") == 3
+
+
+def test_only_a_death_counts_as_an_attempt_and_only_a_death_repeats_a_task(project):
+    worker = project.start_worker()
+
+    project.send("""
+broker().lpush("celery", "no JSON")
+insist.delay("retry").get()
+insist.delay("reject").get()
+with raises(Exception, "TimeLimitExceeded"):
+    late.apply_async(["limited", "never"], time_limit=1).get()
+revoked = late.delay("revoked", "never")
+wait_until(lambda: "revoked" in open("runs").read())
+revoked.revoke(terminate=True)
+wait_until(lambda: revoked.state == "REVOKED")
+late.delay("last").get()
+wait_until(is_drained)
+""")
+
+    assert [name for name in project.runs() if name != "limited"] == [
+        *["retry"] * 5,
+        *["reject"] * 5,
+        "revoked",
+        "last",
+    ]
+    assert project.runs().count("limited") <= 1
+    assert "kombu cannot read" in worker.printed
+
+
+@pytest.mark.parametrize(
+    "fault", ["os.kill(0, signal.SIGKILL)", "raise redis.ConnectionError('the reply is lost')"]
+)
+def test_a_task_survives_a_fault_right_after_it_has_left_its_queue(project, fault):
+    project.set_options(visibility_timeout=1 if "kill" in fault else 3600)
+    project.append("hall/tasks.py", LOSE_A_REPLY.format(fault))
+    worker = project.start_worker()
+
+    project.send("late.delay('unseen')")
+    if "kill" in fault:
+        worker.process.wait(WAIT_SECONDS_MAX)
+        project.start_worker()
+
+    project.wait_for_runs("unseen")
+    assert project.runs()[:2] == ["lost", "lost"]
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_a_worker_that_connects_anew_repeats_no_task(project, pool):
+    project.append("hall/tasks.py", LOSE_A_REPLY.format("raise redis.ConnectionError('lost')"))
+    project.start_worker(f"--pool {pool} --concurrency 1")
+    project.send("late.delay('running', until='go')")
+    project.wait_for_runs("running")
+
+    project.send("late.delay('prefetched'); late.delay('unseen')")
+    project.wait_for_runs("lost")
+    project.send("""
+wait_until(lambda: not broker().llen("celery") and broker().hlen("unacked_heartbeats") == 2)
+open("go", "w").close()
+late.delay("last").get()
+wait_until(is_drained)
+""")
+
+    runs = sorted(name for name in project.runs() if name != "lost")
+    assert runs == ["last", "prefetched", "running", "unseen"]
+
+
+@pytest.mark.parametrize("pool", ["prefork", "solo", "gevent"])
+def test_a_living_worker_keeps_its_tasks_also_during_a_warm_shutdown(project, pool):
+    """The other worker shows that it is judging, by forgetting a list that has no heartbeat."""
+    project.set_options(visibility_timeout=4)
+    worker = project.start_worker(f"--pool {pool} --concurrency 1")
+    project.send("late.delay('long', until='go')")
+    project.wait_for_runs("long")
+    worker.process.terminate()
+    project.start_worker("--pool solo")
+
+    project.send("""
+broker().hset("unacked_heartbeats", "unacked_by:dead:celery", "token 5")
+wait_until(lambda: not broker().hexists("unacked_heartbeats", "unacked_by:dead:celery"))
+""")
+    project.touch("go")
+    worker.finish()
+    project.send("late.delay('last').get(); wait_until(is_drained)")
+
+    assert project.runs() == ["long", "last"]
+
+
+@pytest.mark.parametrize(
+    "configuration, expected",
+    [
+        ("app.config_from_object(dict(broker_transport=TRANSPORT))", "True False True"),
+        ("app.conf.update(broker_transport=TRANSPORT, task_acks_late=False)", "False False False"),
+        (
+            "app.config_from_object(dict(BROKER_TRANSPORT=TRANSPORT, CELERY_ACKS_LATE=False))",
+            "False False False",
+        ),
+        (
+            (
+                "app.config_from_object(dict(CELERY_BROKER_TRANSPORT=TRANSPORT, "
+                "CELERY_TASK_ACKS_LATE=False), namespace='CELERY')"
+            ),
+            "False False False",
+        ),
+        (
+            (
+                "app.conf.update(broker_transport=TRANSPORT, "
+                "task_annotations={'late': {'acks_late': False}})"
+            ),
+            "False False True",
+        ),
+        ("app.conf.update(broker_url='memory://')", "False False False"),
+    ],
+    ids=["no namespace", "in code", "old names", "namespace", "annotation", "another broker"],
+)
+def test_a_projects_own_settings_win(project, configuration, expected):
+    path = project.machine.folder / "hall/tasks.py"
+    guides = 'app.config_from_object("django.conf:settings", namespace="CELERY")'
+    transport = 'TRANSPORT = "multipaxos.django.broker:Transport"\n'
+    path.write_text(path.read_text().replace(guides, transport + configuration))
+
+    worker = project.start_worker("--pool solo")
+
+    worker.wait_for("acks late:")
+    assert f"acks late: {expected}" in worker.printed
