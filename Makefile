@@ -35,8 +35,9 @@ bench: runtime-venv  ### run a short benchmark of three servers; ARGS="--failove
 failover: test-venv  ## start three PostgreSQL servers under Patroni, kill the primary, and count the rows
 	@$(BIN)/python tools/patroni/failover.py
 
-celery: test-venv  ## start three servers and Celery's workers, send tasks, kill the master, and count them
+celery: test-venv  ## count Celery's tasks through a killed master, and a Django project's through an outage and killed replicas
 	@$(BIN)/python -m tools.celery.failover
+	@$(BIN)/python -m tools.celery.django_play $(ARGS)
 
 applications: test-venv  ## run Django, RQ, BullMQ and others while the master is killed; ARGS="rq" selects some
 	@$(BIN)/python -m tools.applications $(ARGS)

@@ -3,6 +3,7 @@
 import shutil
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
 from harness.live.programs import Processes, RedisCompatibleCluster, wait_for
@@ -48,12 +49,12 @@ def fail_over(
         return lost == without_result == 0
 
 
-def main() -> None:
-    """Exit with 1 if a task or a result is lost. After a failure, the logs stay."""
+def run_in_temporary_directory(play: Callable[[Path], bool]) -> None:
+    """Exit with 1 unless the *play* succeeds. After a failure, the logs stay."""
     interrupt_on_first_signal()
     directory = Path(tempfile.mkdtemp(prefix="celery-"))
     try:
-        if not fail_over(directory):
+        if not play(directory):
             sys.exit(1)
     except KeyboardInterrupt:
         shutil.rmtree(directory)
@@ -65,4 +66,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_in_temporary_directory(fail_over)
