@@ -21,7 +21,7 @@ from redis import Redis, RedisError
 from multipaxos.django.task_holder import SILENCE_SECONDS, HeldTask, Holder
 from multipaxos.system.fork_safe_log import log
 
-POLL_SECONDS = 0.1
+POLL_SECONDS = 0.2
 """BLMOVE waits at only one list, so an idle worker looks at its other lists at this interval."""
 RETRY_SECONDS = 0.5
 ATTEMPT_PROPERTY = "multipaxos_attempt"
@@ -143,13 +143,16 @@ class Channel(redis.Channel):
             return None
         if self._last_source == sources[0] and not self._was_empty:
             return sources[0]
+        likeliest = self._last_source if self._last_source in sources else sources[0]
+        if self._was_empty and not self._plain_client.exists(*sources):  # The cheapest question.
+            return likeliest
         pipeline = self._plain_client.pipeline(transaction=False)
         for source in sources:
             pipeline.llen(source)
         for source, length in zip(sources, pipeline.execute(), strict=True):
             if length:
                 return source
-        return self._last_source if self._last_source in sources else sources[0]
+        return likeliest
 
     def _brpop_read(self, **options: Any) -> Any:
         if self._move is None:
