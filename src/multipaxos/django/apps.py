@@ -6,8 +6,11 @@ from typing import Any
 from django.apps import AppConfig
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.db.backends.signals import connection_created
 
 from multipaxos.django import isolation, options
+from multipaxos.django.atomic_guard import guard_sql_connection
 from multipaxos.django.checks import check_deployment, check_settings
 from multipaxos.joining.api import reserve_databases, supervisors
 
@@ -24,6 +27,9 @@ class MultipaxosConfig(AppConfig):
 
     def ready(self) -> None:
         self.had_joined = bool(supervisors)
+        connection_created.connect(guard_sql_connection)
+        for connection in connections.all(initialized_only=True):
+            guard_sql_connection(connection)
         checks.register(check_settings)
         checks.register(check_deployment, deploy=True)
         if isolation.is_test_program():  # It runs no system checks.

@@ -302,6 +302,12 @@ def _has_moved_objects(decoded: DecodedValue) -> bool:
 CURRENT_ATTEMPT: ContextVar[Attempt | None] = ContextVar("multipaxos_run", default=None)
 
 
+def is_in_atomic_function() -> bool:
+    """Return whether the caller runs in an atomic function of any store."""
+    attempt = CURRENT_ATTEMPT.get()
+    return attempt is not None and not attempt.has_ended
+
+
 def current_attempt(store: object) -> Attempt | None:
     """Return the caller's attempt, if any. Raises TypeError if it belongs to another store."""
     attempt = CURRENT_ATTEMPT.get()
@@ -322,8 +328,7 @@ class NonAtomicMethod(partial[Any]):
 
     @override
     def __call__(self, /, *arguments: Any, **options: Any) -> Any:
-        attempt = CURRENT_ATTEMPT.get()
-        if attempt is not None and not attempt.has_ended:
+        if is_in_atomic_function():
             raise TypeError(
                 "an atomic function can use a store only through a ReplicatedDict: call the "
                 "store's methods and the recipes before or after it"

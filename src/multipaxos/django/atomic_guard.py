@@ -1,0 +1,33 @@
+"""Refuses side effects in an atomic function, which runs several times even without a conflict."""
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+from multipaxos.client.atomic.attempt import is_in_atomic_function
+
+SQL_WRITE = re.compile(
+    r"(?:\s|/\*.*?\*/|--[^\n]*)*+(INSERT|UPDATE|DELETE)\b", re.IGNORECASE | re.DOTALL
+)
+
+
+def refuse_in_atomic(what: str) -> None:
+    """Raise TypeError in an atomic function. *what* names the call, as in "cache.add"."""
+    if is_in_atomic_function():
+        raise TypeError(
+            f"an atomic function runs several times, so it would repeat {what}: do that before "
+            "or after the atomic function"
+        )
+
+
+def guard_sql_connection(connection: Any, **_: object) -> None:
+    """Let *connection* refuse writes in atomic functions. For the signal ``connection_created``."""
+    if _execute_unless_repeated not in connection.execute_wrappers:
+        # Django's own context manager removes the last wrapper when it ends.
+        connection.execute_wrappers.insert(0, _execute_unless_repeated)
+
+
+def _execute_unless_repeated(execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
+    if is_in_atomic_function() and (write := SQL_WRITE.match(str(sql))):
+        refuse_in_atomic(f"this {write[1].upper()} of SQL")
+    return execute(sql, *arguments)
