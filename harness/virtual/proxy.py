@@ -10,6 +10,7 @@ from typing_extensions import override
 
 from multipaxos.client.servers import Servers
 from multipaxos.front_end.commands.proxy_protocol import ProxyMessage
+from multipaxos.proxy.login_context import ClientRestrictions
 from multipaxos.proxy.proxy import Proxy
 from multipaxos.proxy.server_connection import Credentials, ProxyEnvironment, Receiver
 
@@ -80,7 +81,11 @@ class ProxyHarness:
     """
 
     def __init__(
-        self, cluster: Cluster, configured_uids: str = UIDS, credentials: Credentials = ()
+        self,
+        cluster: Cluster,
+        configured_uids: str = UIDS,
+        credentials: Credentials = (),
+        restrictions: ClientRestrictions | None = None,
     ) -> None:
         """Start a proxy that is configured with the addresses of *configured_uids*."""
         self.cluster = cluster
@@ -102,7 +107,7 @@ class ProxyHarness:
             log=self.log,
             timeout_seconds=TIMEOUT_SECONDS,
         )
-        self.proxy = Proxy(environment, own_credentials=credentials)
+        self.proxy = Proxy(environment, own_credentials=credentials, restrictions=restrictions)
 
     @property
     def current_server(self) -> str:

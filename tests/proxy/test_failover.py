@@ -8,6 +8,7 @@ from harness.virtual.proxy import TIMEOUT_SECONDS, ProxyHarness
 
 from multipaxos.front_end.commands.actions import InvalidCommandError
 from multipaxos.front_end.requests.interface import NO_MAJORITY
+from multipaxos.proxy.login_context import ClientRestrictions
 
 LONG_VALUE = "x" * (2 * 2**20 - 2)
 INCR_SCRIPT = "return {redis.call('INCR', 'n'), string.rep('x', 100000)}"
@@ -335,6 +336,34 @@ def test_a_full_queue_is_refilled_as_soon_as_it_has_room(
     cluster.run(0.5)
 
     assert [len(client.read()) for client in clients] == [2] * 30
+
+
+def test_the_proxy_of_join_closes_only_connections_on_which_nothing_can_be_half_done(
+    cluster: Cluster,
+) -> None:
+    harness = ProxyHarness(cluster, restrictions=ClientRestrictions(closes_in_outage=True))
+    busy, sent = harness.connect("INCR done"), harness.connect()
+    waiter = harness.connect("BLPOP q 0")
+    cluster.run()
+    assert busy.read() == [1]
+    cluster.cut_off.update("ABC")
+    sent.send("INCR sent")
+    cluster.run_until(harness.proxy.why_not_ready)
+    cluster.run(0.5)
+    busy.send("INCR later")
+    reconnected = harness.connect("INCR later")
+
+    cluster.run(TIMEOUT_SECONDS - 1)
+    assert reconnected.transport.is_open()
+    cluster.run(2)
+
+    is_open = [client.transport.is_open() for client in (waiter, reconnected, busy, sent)]
+    assert is_open == [False, False, True, True]
+    assert waiter.read() == reconnected.read() == []
+    assert busy.read()[0].startswith("-CLUSTERDOWN not done")
+    assert sent.read()[0].startswith("-UNKNOWN")
+    cluster.cut_off.clear()
+    assert busy.ask("GET", "later") is None
 
 
 def test_without_a_majority_errors_say_what_may_have_happened(

@@ -102,6 +102,10 @@ class BackEndSession(ABC):
         """Whether the client is connected to a proxy that has no usable server at the moment."""
         return False
 
+    def closes_instead_of(self, _error: bytes) -> bool:
+        """Return whether the connection is to be closed, in place of this error reply."""
+        return False
+
     @abstractmethod
     def log_in_without_password(self, certificate: str | None) -> None:
         """

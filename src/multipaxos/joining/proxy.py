@@ -63,6 +63,7 @@ def serve(
         restrictions=ClientRestrictions(
             passwords=tuple(map(str.encode, launch_config["passwords"])),
             forbidden_commands=REFUSED_COMMANDS,
+            closes_in_outage=True,
         ),
         metrics=None,
         timeout_seconds=TIMEOUT_SECONDS,

@@ -60,12 +60,14 @@ SERVER_ONLY_ERROR = resp.error("ERR this is a proxy for plain Redis clients: sen
 
 @dataclass(frozen=True, kw_only=True)
 class ClientRestrictions:
-    """Access control that the proxy enforces itself, for clusters without named users."""
+    """How the proxy of ``join``, whose cluster has no named users, treats its clients."""
 
     passwords: tuple[bytes, ...] = field(default=(), repr=False)
     """With any of these passwords, a client gets the rights of the proxy's certificate."""
     forbidden_commands: Mapping[str, str] = field(default_factory=dict)
     """The error for each command that no client may send."""
+    closes_in_outage: bool = False
+    """Whether to close the connections of idle workers in an outage, as a dead Redis would."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -13,6 +13,7 @@ from multipaxos.front_end.back_end import BackEndSession
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import (
     Action,
+    BlockOnKeys,
     LocalCommand,
     LogIn,
     Propose,
@@ -44,6 +45,7 @@ LOGIN_WHILE_SUBSCRIBED = resp.error(
     "ERR at a proxy, a subscriber cannot change its login: unsubscribe first"
 )
 TOO_MANY_LOGINS = resp.error("REFUSED busy: this proxy has too many different logins")
+NOT_DONE = b"-CLUSTERDOWN not done"
 LOGIN_TIMED_OUT = resp.error("CLUSTERDOWN not done: no server has checked this password in time")
 
 
@@ -68,6 +70,10 @@ class ProxyClientSession(BackEndSession):
         self._login_context = self._initial_context = initial_context
         self._password_checker = password_checker
         self._proxy_passwords = restrictions.passwords
+        self._closes_in_outage = restrictions.closes_in_outage
+        self._opened_at = initial_context.environment.clock.seconds()
+        self._is_blocking = False
+        """Whether the latest command is a blocking one, such as BLPOP."""
         self._server_switches_at_watch = 0
         """How often the login context had changed servers at this transaction's first WATCH."""
 
@@ -75,6 +81,18 @@ class ProxyClientSession(BackEndSession):
     @override
     def is_without_server(self) -> bool:
         return self._login_context.upstream.why_unavailable is not None
+
+    @override
+    def closes_instead_of(self, error: bytes) -> bool:
+        """
+        Close an idle worker's connection, and those that it opens next, if nothing was done.
+
+        Libraries such as RQ wait for a dead Redis, but exit at an error that they do not know. Any
+        other connection gets its error, because its client might resend a half-done pipeline.
+        """
+        is_opened_in_outage = self._opened_at > self._login_context.upstream.last_usable_at
+        is_harmless = self._is_blocking or is_opened_in_outage
+        return self._closes_in_outage and is_harmless and error.startswith(NOT_DONE)
 
     @override
     def log_in_without_password(self, certificate: str | None) -> None:
@@ -100,6 +118,7 @@ class ProxyClientSession(BackEndSession):
         login_context = self._login_context
         client_state = self._request_input.client_state
         dispatcher = self._connection.dispatcher
+        self._is_blocking = type(action) is BlockOnKeys
         match action:
             case Propose(encoding=None) | StreamKeyChanges() | ServeProxyMessages():
                 # These extensions of the Redis protocol are for our own client library and proxies.

@@ -263,6 +263,11 @@ class ClientConnection(Protocol):
         *result* is the value from which the reply is encoded. While a long reply is being written,
         the size of *result* counts towards the client's memory use.
         """
+        if type(reply) is bytes and reply[:1] == b"-" and self.session.closes_instead_of(reply):
+            self._is_closing = True
+            # Close later: the replication code may be in the middle of handling an event.
+            self.port.clock.callLater(0, self.close)
+            return
         audit_log = self.port.audit_log
         if audit_log.backlog and self.request_input.client_state.connection_id in audit_log.backlog:
             reply = audit_log.reply_after_backlog(self.request_input.client_state, reply)
