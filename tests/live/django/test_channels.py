@@ -1,0 +1,128 @@
+"""The channel layer's batches, limits and keys."""
+
+import textwrap
+
+import pytest
+
+pytestmark = pytest.mark.live
+
+PREAMBLE = """
+from channels.exceptions import ChannelFull
+from channels_redis.core import RedisChannelLayer
+from multipaxos.django.channels import ChannelLayer
+from multipaxos.django.stores import broker_url
+
+def say(number):
+    return dict(type="say", number=number)
+
+async def hear(layer, channel, count):
+    return [(await layer.receive(channel))["number"] for _ in range(count)]
+
+async def member(layer, group="room"):
+    channel = await layer.new_channel()
+    await layer.group_add(group, channel)
+    return channel
+
+async def main():
+"""
+
+
+def run(project, body):
+    return project.run_script(f"{PREAMBLE}{textwrap.indent(body, '    ')}\nasyncio.run(main())")
+
+
+def test_the_backlog_of_a_failover_arrives_whole_and_in_order_with_few_writes(project):
+    printed = run(project, """
+sender, receiver = ChannelLayer(), ChannelLayer()
+a, b = await member(receiver), await member(receiver)
+for number in range(400):
+    await sender.group_send("room", say(number))
+link = lambda: open_database(13, 100).execute("SET", "probe", "").link
+before = link()
+assert await hear(receiver, a, 400) == await hear(receiver, b, 400) == [*range(400)]
+assert link() - before < 100
+""")  # fmt: skip
+
+    assert "dropped" not in printed
+
+
+def test_a_cancelled_consumer_loses_no_message_of_another(project):
+    run(project, """
+layer = ChannelLayer()
+stays = await member(layer)
+for number in range(30):
+    leaves = asyncio.create_task(layer.receive(await layer.new_channel()))
+    await layer.group_send("room", say(number))
+    await asyncio.sleep(number / 10_000)
+    leaves.cancel()
+assert await hear(layer, stays, 30) == [*range(30)]
+""")  # fmt: skip
+
+
+FULL_KEY = "for number in range(4): await layer.group_send('room', say(number))"
+FULL_QUEUE = """
+other = await layer.new_channel()
+for number in range(4):
+    await layer.send(channel, say(number))
+    await layer.send(other, say(number))
+    await layer.receive(other)
+"""
+LATE = """
+await layer.send(channel, say(1))
+now = time.time()
+time.time = lambda: now + 61
+await layer.send(channel, say(2))
+"""
+
+
+@pytest.mark.parametrize(
+    "steps, warning",
+    [
+        (FULL_KEY, "a channel was full"),
+        (FULL_QUEUE, "a channel was full"),
+        (LATE, "nobody"),
+    ],
+    ids=["in the cluster", "in the process", "expired"],
+)
+def test_a_dropped_message_is_logged(project, steps, warning):
+    printed = run(
+        project, f"layer = ChannelLayer(capacity=3)\nchannel = await member(layer)\n{steps}"
+    )
+
+    assert f"the channel layer has dropped 1 messages: {warning}" in printed
+
+
+def test_channels_redis_and_our_layer_hear_each_other_with_their_config(project):
+    # The layer of 0.14.0 was channels-redis's own.
+    run(project, """
+config = dict(prefix="site", symmetric_encryption_keys=["key"], channel_capacity={"jobs": 2})
+old = RedisChannelLayer(hosts=[dict(address=broker_url(), socket_timeout=None)], **config)
+new = ChannelLayer(**config)
+for sender, receiver in [(old, new), (new, old)]:
+    channel = await receiver.new_channel()
+    await sender.group_add("room", channel)
+    await sender.group_send("room", say(1))
+    await sender.send(channel, say(2))
+    assert await hear(receiver, channel, 2) == [1, 2]
+    await receiver.group_discard("room", channel)
+
+    await sender.send("jobs", say(3))
+    await sender.send("jobs", say(4))
+    with raises(ChannelFull, ""):
+        await sender.send("jobs", say(5))
+    assert await hear(receiver, "jobs", 2) == [3, 4]
+    await receiver.wait_received()
+""")  # fmt: skip
+
+
+def test_more_calls_than_connections_wait_for_a_pause(project):
+    run(project, """
+layer = ChannelLayer()
+await member(layer)
+signal_server(signal.SIGSTOP)
+calls = asyncio.gather(*(member(layer) for _ in range(150)))
+await asyncio.sleep(0.5)
+signal_server(signal.SIGCONT)
+await calls
+assert open_database(13, 100).call("ZCARD", "asgi:group:room") == 151
+""")  # fmt: skip
