@@ -34,12 +34,12 @@ _view_log = ForkSafeLogger(logging.getLogger("django.request"))
 
 class _ReportingSchedule(Schedule):
     @override
-    def _report_first_failure(self, due: datetime, error: BaseException) -> None:
+    def report_first_failure(self, due: datetime, error: BaseException) -> None:
         message = (
             "The job %r for %s has failed. Further failures are not reported until it succeeds"
         )
         _view_log.error(message, self.key, due, exc_info=error, extra={"status_code": 500})
-        connections.close_all()  # The report shows variables, which may run queries.
+        _close_sql_connections()  # The report shows variables, which may run queries.
 
 
 @dataclass
@@ -64,7 +64,15 @@ class _Declaration:
             return self.job(due, token)
         finally:
             self.running_in_pid = None
-            connections.close_all()  # Django does this only at the end of a request.
+            _close_sql_connections()
+
+
+def _close_sql_connections() -> None:
+    """Django does this only at the end of a request."""
+    for connection in connections.all(initialized_only=True):
+        # With gevent and --preload, an unused one belongs to another greenlet, and would raise.
+        if connection.connection is not None:
+            connection.close()
 
 
 @dataclass

@@ -1,6 +1,5 @@
 """The middleware, which is Django's only hook that runs when a web server starts."""
 
-import atexit
 import os
 import sys
 from collections.abc import Callable
@@ -13,7 +12,7 @@ from django.core.exceptions import ImproperlyConfigured, MiddlewareNotUsed
 from django.core.handlers.base import BaseHandler
 from django.core.management import CommandError
 
-from multipaxos.django import jobs, options
+from multipaxos.django import options, web_servers
 from multipaxos.django.circuit_breaker import breaker
 from multipaxos.django.session_claim import session_claim
 from multipaxos.django.stores import join_now
@@ -43,9 +42,7 @@ def middleware(get_response: Callable[..., Any]) -> NoReturn:
         if options.cache_aliases():
             breaker.delete_left_keys()
         if options.runs_schedules_in_web_processes():
-            jobs.start_all()
-            # The newest handler runs first, so the warning comes before the wait for the jobs.
-            atexit.register(jobs.warn_of_running_jobs)
+            web_servers.run_schedules()
     raise MiddlewareNotUsed("it only acts at the start")
 
 

@@ -1,5 +1,8 @@
 """Where declared jobs run, and how their mistakes and failures are reported."""
 
+import re
+import signal
+
 import pytest
 from tests.live.join_harness import http_post, poll_until
 
@@ -35,6 +38,13 @@ def flaky(due, token):
     print(f"run {run} begins")
     if run in (2, 3, 4, 6):
         raise OSError(f"trouble in run {run}")
+"""
+PID_JOB = """
+import os
+
+@schedule(key="pid", every_seconds=0.1)
+def pid(due, token):
+    print(f"runs in {os.getpid()}.")
 """
 OTHER_MIDDLEWARE = """
 def as_function(get_response):
@@ -83,18 +93,43 @@ def test_runschedules_closes_connections_and_finishes_its_job_at_sigterm(project
     assert "this web process" not in runner.printed
 
 
-def test_a_web_worker_that_exits_during_a_job_names_the_job_and_runschedules(project):
+@pytest.mark.parametrize(
+    "command",
+    [
+        "gunicorn hall.wsgi --bind 127.0.0.1:8000",
+        "gunicorn hall.wsgi --bind 127.0.0.1:8000 --preload",
+        "uvicorn hall.asgi:application --port 8000",
+    ],
+)
+def test_a_web_worker_that_exits_during_a_job_names_the_job_and_waits(project, command):
     project.append("hall/schedules.py", SLOW_JOB)
     project.start("python manage.py migrate").finish()
-    web = project.start("gunicorn hall.wsgi --bind 127.0.0.1:8000", peers=project.peers)
+    web = project.start(command, peers=project.peers)
     web.wait_for("was connected", times=2)
 
     web.process.terminate()
     web.wait_for("this web process is exiting, and waits for the job 'slow'")
     (project.machine.folder / "finish").touch()
 
-    assert "finished 2" in web.finish()
+    web.wait_for("finished 2")
     assert "manage.py runschedules" in web.printed
+
+
+@pytest.mark.parametrize("worker_class", ["sync", "gevent"])
+def test_with_preload_jobs_run_in_gunicorns_workers_also_after_a_reload(project, worker_class):
+    project.append("hall/schedules.py", PID_JOB)
+    project.start("python manage.py migrate").finish()
+    command = f"gunicorn hall.wsgi --bind 127.0.0.1:8000 --preload --worker-class {worker_class}"
+    web = project.start(command, peers=project.peers)
+
+    def pids():
+        return set(re.findall(r"runs in (\d+)\.", web.printed))
+
+    poll_until(lambda: pids() or None)
+    web.process.send_signal(signal.SIGHUP)
+    poll_until(lambda: len(pids()) > 1 or None)
+
+    assert pids() <= set(re.findall(r"Booting worker with pid: (\d+)", web.printed))
 
 
 def test_a_job_that_only_the_views_import_is_named_by_the_check_and_the_log(project):

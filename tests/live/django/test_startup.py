@@ -191,6 +191,9 @@ def test_two_voters_get_a_warning_from_the_check_the_log_and_status(project):
 @pytest.mark.parametrize("preload", ["", "--preload"])
 @pytest.mark.parametrize("worker_class", ["sync", "gthread", "gevent", "asgi"])
 def test_an_orderly_stop_prints_no_traceback(project, worker_class, preload):
+    if worker_class == "gevent" and preload:
+        # Even views cannot use SQL in such a worker, because Django was loaded before the patches.
+        project.append("hall/schedules.py", "User.objects.count = int")
     project.start("python manage.py migrate").finish()
     module = "hall.asgi" if worker_class == "asgi" else "hall.wsgi"
     command = f"gunicorn {module} --bind 127.0.0.1:8000 --workers 2 -k {worker_class} {preload}"
