@@ -21,7 +21,8 @@ Reading order:
 
 from multipaxos.django.cache import Cache
 from multipaxos.django.jobs import schedule
+from multipaxos.django.settings_url import redis_url
 from multipaxos.django.startup import middleware
 from multipaxos.django.stores import store
 
-__all__ = ["Cache", "middleware", "schedule", "store"]
+__all__ = ["Cache", "middleware", "redis_url", "schedule", "store"]

@@ -9,7 +9,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.signals import connection_created
 
-from multipaxos.django import isolation, options
+from multipaxos.django import isolation, options, settings_url
 from multipaxos.django.atomic_guard import guard_sql_connection
 from multipaxos.django.checks import check_deployment, check_settings
 from multipaxos.joining.api import reserve_databases, supervisors
@@ -26,13 +26,13 @@ class MultipaxosConfig(AppConfig):
         isolation.isolate_if_test_program()  # Django has not imported any app's models yet.
 
     def ready(self) -> None:
-        self.had_joined = bool(supervisors)
+        self.had_joined = bool(supervisors) and not settings_url.joined_stores
         connection_created.connect(guard_sql_connection)
         for connection in connections.all(initialized_only=True):
             guard_sql_connection(connection)
         checks.register(check_settings)
         checks.register(check_deployment, deploy=True)
         if isolation.is_test_program():  # It runs no system checks.
-            options.check_no_broker_url()
+            options.check_no_celery_urls()
         with suppress(ImproperlyConfigured):  # The checks report an invalid value.
             reserve_databases(options.occupied_databases())

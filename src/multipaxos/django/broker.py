@@ -1,30 +1,40 @@
-"""
-Celery's Redis transport, pointed at this replica's proxy.
-
-In a long outage, the proxy answers with errors, where a Redis would have closed the connection.
-Celery's own transport ends the worker at such a reply.
-"""
+"""Celery's Redis transport, pointed at this replica's proxy."""
 
 from typing import Any
-from urllib.parse import urlsplit
 
-from kombu.transport import redis
-from redis.exceptions import ResponseError
+import redis
+from kombu.transport.redis import Transport as RedisTransport
 
 from multipaxos.django import delivery
+from multipaxos.django.atomic_guard import refuse_in_atomic
+from multipaxos.django.celery_connection import Connection, waits_in_tasks
 from multipaxos.django.stores import broker_url
 
 
-class Transport(redis.Transport):
+class _Channel(delivery.Channel):
+    connection_class = Connection
+    queue_declare = waits_in_tasks(delivery.Channel.queue_declare)
+    queue_bind = waits_in_tasks(delivery.Channel.queue_bind)
+
+    def basic_publish(self, message: dict[str, Any], *arguments: Any, **keywords: Any) -> Any:
+        refuse_in_atomic("the sending of this task")
+        if self.connection is None:  # kombu has connected anew while it declared the queue.
+            raise redis.ConnectionError("the channel has been closed")
+        publish = super().basic_publish
+        # Each attempt needs a copy, because kombu encodes the body in place.
+        return waits_in_tasks(lambda: publish(dict(message), *arguments, **keywords))()
+
+
+class Transport(RedisTransport):
     """
     For ``CELERY_BROKER_TRANSPORT``. It joins the cluster when it first connects.
 
     Celery also creates it for tasks that run eagerly, which need no cluster.
     """
 
-    Channel = delivery.Channel
-    connection_errors = (*redis.Transport.connection_errors, ResponseError)
-    """After one of these errors, a worker connects again."""
+    Channel = _Channel
+    connection_errors = (*RedisTransport.connection_errors, redis.ResponseError)
+    """After one of these errors, such as that of a full store, a worker connects again."""
     can_parse_url = True
     """Makes Celery show :meth:`as_uri`, and not a default address."""
 
@@ -32,16 +42,6 @@ class Transport(redis.Transport):
         super().__init__(client, **keywords)
         client.hostname = "127.0.0.1"  # Without a host, Celery warns before it connects.
 
-    def as_uri(self, *_: object) -> str:
-        return "multipaxos"
-
-    def establish_connection(self) -> Any:
-        # A worker of a parallel test run may have inherited this object from another cluster.
-        url = urlsplit(broker_url())
-        self.client.hostname = url.hostname
-        self.client.port = url.port
-        self.client.userid = None
-        self.client.password = url.password
-        self.client.virtual_host = url.path.removeprefix("/")
-        self.client.ssl = False
-        return super().establish_connection()
+    def as_uri(self, _uri: str, include_password: bool = False, *_: object) -> str:  # noqa: FBT001, FBT002
+        # A caller that wants the password, as Flower does, is going to connect by itself.
+        return broker_url() if include_password else "multipaxos"

@@ -37,7 +37,7 @@ def _errors() -> Iterator[tuple[str, str]]:
         "E003": options.runs_schedules_in_web_processes,
         "E004": _check_sessions_are_kept,
         "E005": jobs.declared_keys,
-        "E006": options.check_no_broker_url,
+        "E006": options.check_no_celery_urls,
         "E008": _check_channel_layers,
         "E009": options.local_cache_bytes_max,
     }

@@ -23,9 +23,9 @@ def isolate() -> IsolatedTestCluster:
     if supervisors and not is_isolated():
         raise ImproperlyConfigured(
             "the tests would reach real data, because the project has joined its cluster while "
-            "Django was loading. Replace join() and redis_url() with multipaxos.django.store and "
-            "its cache, sessions and broker, and read or write only inside functions. If the "
-            "settings must call join(), run the tests with pytest, whose plugin isolates it"
+            "Django was loading. Replace join() and redis_url() with store and redis_url of "
+            "multipaxos.django, and read or write only inside functions. Run the tests with "
+            "manage.py test, or with pytest, whose plugin also isolates join()"
         )
     return private_cluster()
 

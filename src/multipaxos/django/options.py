@@ -27,8 +27,8 @@ def require_app() -> None:
     """Raise unless the app is installed, because only the app keeps tests from real data."""
     if not settings.configured:
         raise ImproperlyConfigured(
-            f"{APP} is used before Django's settings are loaded. Do not use it in settings.py, "
-            "and call django.setup() first in a script"
+            f"{APP} is used before Django's settings are loaded. In settings.py, use only its "
+            "redis_url(). Call django.setup() first in a script"
         )
     if not any(name == APP or name.startswith(f"{APP}.") for name in settings.INSTALLED_APPS):
         raise ImproperlyConfigured(f'add "{APP}" to INSTALLED_APPS')
@@ -104,13 +104,13 @@ def uses_sessions() -> bool:
 def uses_broker() -> bool:
     """Return whether the settings name our transport."""
     transport = getattr(settings, "CELERY_BROKER_TRANSPORT", None)
-    return transport in (TRANSPORT, TRANSPORT.replace(":", "."))
+    return transport in _spellings(TRANSPORT)
 
 
 def uses_results() -> bool:
     """Return whether the settings name our backend for Celery's results."""
     backend = getattr(settings, "CELERY_RESULT_BACKEND", None)
-    return backend in (RESULT_BACKEND, RESULT_BACKEND.replace(":", "."))
+    return backend in _spellings(RESULT_BACKEND)
 
 
 def channel_layers() -> list[dict[str, Any]]:
@@ -127,8 +127,13 @@ def check_no_channel_hosts(config: Mapping[str, Any]) -> None:
         )
 
 
-def check_no_broker_url() -> None:
-    """Raise if Celery has a URL beside our transport. Some URLs would win, even in tests."""
+def check_no_celery_urls() -> None:
+    """Raise if Celery has a URL beside our transport or backend. Some would win, even in tests."""
+    _check_no_broker_url()
+    _check_no_result_variable()
+
+
+def _check_no_broker_url() -> None:
     if not uses_broker():
         return
     sources = [f"the setting {name}" for name in BROKER_URL_NAMES if getattr(settings, name, None)]
@@ -141,6 +146,18 @@ def check_no_broker_url() -> None:
             f"CELERY_BROKER_TRANSPORT already names the broker: remove {' and '.join(sources)}. "
             "If an application fills in a default, set it to None"
         )
+
+
+def _check_no_result_variable() -> None:
+    variable = os.environ.get("CELERY_RESULT_BACKEND")
+    if uses_results() and variable and variable not in _spellings(RESULT_BACKEND):
+        raise ImproperlyConfigured(
+            "Celery prefers the variable CELERY_RESULT_BACKEND to the setting: remove the variable"
+        )
+
+
+def _spellings(path: str) -> tuple[str, str]:
+    return path, path.replace(":", ".")
 
 
 def _is_our_class(path: str) -> bool:

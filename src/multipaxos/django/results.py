@@ -1,34 +1,93 @@
 """Celery's Redis backend for results, in the broker's database."""
 
+import time
+from contextlib import suppress
 from typing import Any
 
-from celery.backends.redis import RedisBackend
-from redis import Connection, ResponseError
-from redis.connection import parse_url
+from celery import states
+from celery.backends.redis import RedisBackend, ResultConsumer
+from kombu.exceptions import EncodeError
+from redis.exceptions import OutOfMemoryError
 
-from multipaxos.django.stores import broker_url
+from multipaxos.django.celery_connection import Connection, OutageError, fail_if_out, waits_in_tasks
+from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
+from multipaxos.system.clock import boot_seconds
+
+POLL_SECONDS = 2.0
 
 
-class _ProxyConnection(Connection):
-    """A pool makes its connections only for commands, and anew after a fork."""
+class _ResultConsumer(ResultConsumer):
+    """
+    Waits for results, also through an outage.
 
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**options | parse_url(broker_url()))  # type: ignore[no-untyped-call]
+    Celery relies on a subscription, which misses what is stored while its connection is broken. So
+    a process that waits also reads the results from time to time.
+    """
+
+    _next_poll_at = 0.0
+
+    def consume_from(self, task_id: str) -> None:
+        with suppress(OutageError):
+            super().consume_from(task_id)
+
+    def cancel_for(self, task_id: str) -> None:
+        with suppress(OutageError):
+            super().cancel_for(task_id)
+
+    def on_wait_for_pending(self, result: Any, **options: Any) -> None:
+        self._next_poll_at = boot_seconds() + POLL_SECONDS
+        with suppress(OutageError):
+            super().on_wait_for_pending(result, **options)
+
+    def drain_events(self, timeout: float | None = None) -> None:
+        try:
+            super().drain_events(timeout)
+            self._poll_if_due()
+        except OutageError:
+            time.sleep(POLL_SECONDS if timeout is None else timeout)
+
+    def _poll_if_due(self) -> None:
+        if boot_seconds() < self._next_poll_at or not (keys := [*self.subscribed_to]):
+            return
+        self._next_poll_at = boot_seconds() + POLL_SECONDS
+        with self.reconnect_on_error():
+            for stored in filter(None, self.backend.mget(keys)):
+                meta = self.backend.decode_result(stored)
+                if meta["status"] in states.READY_STATES:
+                    self.on_state_change(meta, None)
 
 
 class Backend(RedisBackend):
     """For ``CELERY_RESULT_BACKEND``. It joins the cluster when it first reads or stores."""
 
+    ResultConsumer = _ResultConsumer
+    on_chord_part_return = waits_in_tasks(RedisBackend.on_chord_part_return)
+    get = waits_in_tasks(RedisBackend.get)
+
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         # The settings of an earlier Redis, such as its user or TLS, do not apply to the proxy.
         self.connparams: dict[str, Any] = {
-            "connection_class": _ProxyConnection,
+            "connection_class": Connection,
             "max_connections": self.max_connections,
-            "socket_timeout": None,  # The proxy ends every wait.
         }
-        # In a long outage, the proxy answers with errors, after which Celery must try again.
-        self.connection_errors: tuple[type, ...] = (*self.connection_errors, ResponseError)
+        # Celery then tries again for a while, in which a full store may get room.
+        self.connection_errors: tuple[type, ...] = (*self.connection_errors, OutOfMemoryError)
 
     def as_uri(self, include_password: bool = False) -> str:  # noqa: ARG002, FBT001, FBT002
         return "multipaxos"
+
+    def on_task_call(self, producer: Any, task_id: str) -> None:
+        # Otherwise each failed delay() of an outage would leave a subscription behind.
+        fail_if_out()
+        super().on_task_call(producer, task_id)
+
+    @waits_in_tasks
+    def set(self, key: bytes, value: str | bytes, *arguments: Any, **options: Any) -> Any:
+        if len(value) > VALUE_LIMIT_DEFAULT:
+            # After this error, Celery records the task as failed.
+            raise EncodeError(
+                f"the result has {len(value):,} bytes, and the limit is "
+                f"{VALUE_LIMIT_DEFAULT // 2**20} MiB: store it elsewhere, and return its name"
+            )
+        return super().set(key, value, *arguments, **options)

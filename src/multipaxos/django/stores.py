@@ -41,11 +41,12 @@ def joined_store() -> Store:
         options.require_app()
         isolation.isolate_if_test_program()
         if join_settings.isolated_directory not in _joined_stores:
-            _joined_stores[join_settings.isolated_directory] = _join()
+            _joined_stores[join_settings.isolated_directory] = join_cluster()
         return _joined_stores[join_settings.isolated_directory]
 
 
-def _join() -> Store:
+def join_cluster() -> Store:
+    """Call ``join``, which needs none of Django's settings. Raises ImproperlyConfigured."""
     try:
         await_free_ports(read_settings())
         return join(timeout_seconds=ISOLATED_TIMEOUT_SECONDS if is_isolated() else TIMEOUT_SECONDS)

@@ -148,7 +148,10 @@ class Supervisor:
         if self._problem or self._settings.is_server_disabled:
             return False
         status = read_status(self._directory)
-        return status.trouble == STARTING if self._has_server else not status.failure
+        if not self._has_server:
+            return not status.failure
+        # For a moment, the file still has the status of the previous server.
+        return status.trouble == STARTING or status.has_ended
 
     def owns_store(self, store: object) -> bool:
         """Return whether *store* is an open store of this replica."""

@@ -10,7 +10,7 @@ from django.core.management.commands import test
 from django.test.utils import get_runner
 
 from multipaxos.django.isolation import isolate
-from multipaxos.django.options import check_no_broker_url
+from multipaxos.django.options import check_no_celery_urls
 from multipaxos.django.test_suite import IsolatedSuite
 
 
@@ -21,7 +21,7 @@ class Command(test.Command):
         """Isolate this process before any test is imported, and run the tests."""
         try:
             isolate()
-            check_no_broker_url()
+            check_no_celery_urls()
         except ImproperlyConfigured as error:
             raise CommandError(error) from None
         runner_class = get_runner(settings, options["testrunner"])

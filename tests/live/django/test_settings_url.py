@@ -1,0 +1,58 @@
+"""``multipaxos.django.redis_url`` in the settings."""
+
+import pytest
+
+pytestmark = pytest.mark.live
+
+SETTINGS = (
+    "from multipaxos.django import redis_url\nURL = redis_url(database=2)\nSTATIC_ROOT = 'out'"
+)
+USE = """
+import redis
+from django.conf import settings
+client = redis.from_url(settings.URL, socket_timeout=None)
+"""
+TEST = f"""
+{USE}
+
+class UrlTests(TestCase):
+    def test_the_database_is_private_and_empty(self):
+        self.assertEqual(client.incr("runs"), 1)
+
+    test_again = test_the_database_is_private_and_empty
+"""
+
+
+def test_a_command_reaches_the_cluster_without_using_the_app(project):
+    project.configure(SETTINGS)
+
+    printed = project.start_script(f"""
+{USE}
+client.set("a", "through the proxy")
+from django.core import checks
+assert not checks.run_checks()
+print(open_database(2, 100).get("a"))
+""").finish()
+
+    assert "through the proxy" in printed
+
+
+@pytest.mark.parametrize(
+    "command", ["python manage.py test", "python -m pytest -p no:cacheprovider --ds hall.settings"]
+)
+def test_tests_stay_private(project, command):
+    project.configure(SETTINGS)
+    project.append("test_hall.py", TEST)
+
+    project.start(command, peers=project.peers).finish()
+
+    assert not (project.machine.folder / ".multipaxos").exists()
+
+
+def test_build_steps_start_nothing(project):
+    project.configure(SETTINGS)
+
+    project.start("python manage.py migrate").finish()
+    project.start("python manage.py collectstatic --noinput", peers=project.peers).finish()
+
+    assert not (project.machine.folder / ".multipaxos").exists()
