@@ -360,7 +360,7 @@ def test_the_proxy_of_join_closes_only_connections_on_which_nothing_can_be_half_
     is_open = [client.transport.is_open() for client in (waiter, reconnected, busy, sent)]
     assert is_open == [False, False, True, True]
     assert waiter.read() == reconnected.read() == []
-    assert busy.read()[0].startswith("-CLUSTERDOWN not done")
+    assert busy.read()[-1].startswith("-CLUSTERDOWN not done")
     assert sent.read()[0].startswith("-UNKNOWN")
     cluster.cut_off.clear()
     assert busy.ask("GET", "later") is None
