@@ -8,7 +8,7 @@ from math import inf
 from multipaxos import ConfigError
 from multipaxos.client import ClientError
 from multipaxos.django import options
-from multipaxos.django.circuit_breaker import breaker
+from multipaxos.django.cache_requests import cache_store
 from multipaxos.django.local_copies import Copies
 from multipaxos.django.stores import cluster, join_now
 from multipaxos.joining.settings import JoinSettings, is_isolated
@@ -24,7 +24,7 @@ INQUIRY_SECONDS = 10.0
 
 
 class CacheCopies:
-    """One for each process, like the circuit breaker."""
+    """One for each process, because Django makes a cache object for each thread or request."""
 
     def __init__(self) -> None:
         self._copies: Copies | None = None
@@ -89,8 +89,8 @@ class CacheCopies:
 
 def _fetch_values(names: Sequence[bytes]) -> list[bytes | None]:
     if len(names) == 1:
-        return [breaker.store.call("GET", *names)]
-    return [*breaker.store.call("MGET", *names)]
+        return [cache_store.call("GET", *names)]
+    return [*cache_store.call("MGET", *names)]
 
 
 cache_copies = CacheCopies()

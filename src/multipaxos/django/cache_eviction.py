@@ -1,66 +1,99 @@
 """
-Keeps the cache within its size, and clears it. Both touch only keys with the cache's prefix.
+Keeps the cache within its size. It touches only keys with the cache's prefix.
 
-The writers evict, so a cache at rest costs nothing, and writers cannot outrun eviction.
+The writers evict, so a cache at rest costs nothing, and writers cannot outrun eviction. A round
+takes a random sample of the keys, and deletes all but the small entries that have a marker.
 """
 
-from functools import partial
+import logging
+from collections.abc import Collection
+from contextlib import suppress
 from random import SystemRandom
+from typing import Any
 
-from multipaxos.client import Store
-from multipaxos.client.lazy_store import LazyStore
+from multipaxos.client import ClientError
 from multipaxos.django import options
-from multipaxos.django.stores import TIMEOUT_SECONDS
-from multipaxos.joining.eviction import KEYS_PER_ROUND_MAX, CacheUsage, choose_victims
+from multipaxos.django.cache_requests import (
+    PREFIX,
+    Write,
+    cache_store,
+    entry_of,
+    log_rarely,
+    marker_of,
+)
+from multipaxos.joining.eviction import CacheUsage, charged_bytes, choose_victims
+from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction, pack_pipeline
 
-PREFIX = b"django-cache/"
 CHECKS_PER_FILL = 256
 """On average, the size is checked this many times while the cache's size is written."""
 BYTES_PER_CHECK_MAX = 2**18
 """Even with the smallest entries, one round can evict more than this."""
 ROUNDS_MAX = 4
-KEYS_PER_SCAN = 1000
-"""Few enough that other requests hardly wait for a step of a scan."""
+SPARED_VALUE_BYTES_MAX = 1024
+SPARED_FRACTION_MAX = 1 / 2
+"""While the spared entries and their markers take more of the cache, they are evicted too."""
 
 _random = SystemRandom()
 """Unlike a counter, chance also works for processes that write only once."""
 
 
-def is_check_due(written_bytes: int) -> bool:
-    """Return whether the writer of *written_bytes* should call :func:`evict`."""
+def sometimes_evict(writes: list[Write]) -> None:
+    """Check the cache's size, with a probability that grows with the size of *writes*."""
     bytes_per_check = min(options.cache_bytes_max() / CHECKS_PER_FILL, BYTES_PER_CHECK_MAX)
-    return _random.random() * bytes_per_check < written_bytes
+    if _random.random() * bytes_per_check < sum(map(charged_bytes, writes)):
+        with suppress(ClientError):  # The writes have succeeded, and their caller must learn that.
+            evict()
 
 
-def evict(store: LazyStore) -> int:
-    """Delete entries if the database is too large, and return their number. Raises ClientError."""
-    call = partial(store.call, timeout_seconds=TIMEOUT_SECONDS)
+def evict() -> None:
+    """Delete entries if the database is too large. Raises ClientError."""
     bytes_max = options.cache_bytes_max()
-    evicted_count = 0
     for _ in range(ROUNDS_MAX):
-        size = store.size_bytes()
+        size = cache_store.size_bytes()
         if size <= bytes_max:
-            break
-        count = CacheUsage(size, store.size()).victim_count(bytes_max)
-        _, victims = choose_victims(call, _random.getrandbits(32), count, PREFIX + b"*")
-        if victims:
-            evicted_count += call("DEL", *victims)
-    return evicted_count
+            return
+        log_rarely(logging.INFO, "the cache is full, and evicts entries")
+        usage = CacheUsage(size, cache_store.size())
+        count = usage.victim_count(bytes_max)
+        _, sample = choose_victims(cache_store.call, _random.getrandbits(32), count, PREFIX + b"*")
+        if sample:
+            sampled_fraction = len(sample) / max(len(sample), usage.key_count)
+            _evict_from(sample, SPARED_FRACTION_MAX * bytes_max * sampled_fraction)
 
 
-def delete_matching(store: Store, pattern: bytes) -> int:
-    """Delete the keys that match *pattern*, and return their number. Raises ClientError."""
-    deleted_count = 0
-    cursor = None
-    while cursor != b"0":
-        scan = ("SCAN", cursor or 0, "MATCH", pattern, "COUNT", KEYS_PER_SCAN)
-        cursor, keys = store.call(*scan, timeout_seconds=TIMEOUT_SECONDS)
-        if keys:
-            deleted_count += store.delete(*keys, timeout_seconds=TIMEOUT_SECONDS)
-    return deleted_count
+def _evict_from(sample: list[bytes], spared_bytes_max: float) -> None:
+    """Delete the entries of *sample*. Spare the locks, if its keys of locks take few bytes."""
+    names = [*{entry_of(key) for key in sample}]
+    markers = cache_store.call("MGET", *map(marker_of, names))
+    marked = [name for name, marker in zip(names, markers, strict=True) if marker is not None]
+    unmarked = {*names}.difference(marked)
+    # A marked entry may since have been replaced by a large value, or be gone.
+    lengths = _value_lengths(marked)
+    spared = {name for name, length in lengths.items() if 0 < length <= SPARED_VALUE_BYTES_MAX}
+    spared_keys = [key for key in sample if entry_of(key) in spared]
+    spared_bytes = sum(charged_bytes([key]) + lengths.get(key, 0) for key in spared_keys)
+    if spared_bytes > spared_bytes_max:
+        log_rarely(
+            logging.WARNING,
+            "entries from cache.add take half of the cache, and are evicted even if they serve as "
+            "locks: raise MULTIPAXOS_CACHE_MIB, or use cache.lock",
+        )
+        spared = set()
+    _delete_unless_added(unmarked, {name: lengths[name] for name in lengths.keys() - spared})
 
 
-def delete_keys(store: Store, keys: list[bytes]) -> None:
-    """Delete any number of *keys*. Raises ClientError."""
-    for start in range(0, len(keys), KEYS_PER_ROUND_MAX):
-        store.delete(*keys[start : start + KEYS_PER_ROUND_MAX], timeout_seconds=TIMEOUT_SECONDS)
+def _value_lengths(names: list[bytes]) -> dict[bytes, int]:
+    reads: list[Any] = [("STRLEN", name) for name in names]
+    lengths = cache_store.call(*pack_pipeline(reads, reads=True)) if reads else ()
+    return dict(zip(names, lengths, strict=True))
+
+
+def _delete_unless_added(unmarked: Collection[bytes], marked_lengths: dict[bytes, int]) -> None:
+    """Delete these entries, unless one has become a lock since it was examined."""
+    reads: dict[Any, int] = {("STRLEN", name): length for name, length in marked_lengths.items()}
+    if unmarked:
+        reads["EXISTS", *map(marker_of, unmarked)] = 0
+    if reads:
+        conditions = [expect_result(read, result) for read, result in reads.items()]
+        delete: Any = ("DEL", *unmarked, *marked_lengths, *map(marker_of, marked_lengths))
+        cache_store.call(*pack_conditional_transaction(conditions, [delete]))

@@ -3,19 +3,23 @@ The result of ``cache.lock``: our Lock, with the interface and the errors of red
 
 A lock is stored in database 0, where nothing evicts or clears it. As in redis-py, callers poll. In
 a wait queue, a caller that dies would hold up the others for its whole timeout.
+
+The recipe acquires the lock, and renews one that has no timeout. From then on, only the servers
+judge who owns it, so a call raises if they do not answer. No message names the lock's key.
 """
 
+import threading
 import time
 from math import inf
-from threading import get_ident
-from typing import Any, Self
-
-from typing_extensions import override
+from types import SimpleNamespace
+from typing import NamedTuple, Self
 
 from multipaxos.client.lazy_store import LazyStore
 from multipaxos.django.stores import cluster
-from multipaxos.recipes import Lock, LockLostError, Session
+from multipaxos.recipes import Lock
+from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet
 from multipaxos.system.clock import boot_seconds
+from multipaxos.system.fork_safe_log import log
 
 try:
     from redis.exceptions import LockError, LockNotOwnedError
@@ -29,21 +33,15 @@ LEASE_SECONDS = 30.0
 """A lock without a timeout survives an outage of a third of this time."""
 
 _store = LazyStore(cluster.open, outage=cluster.outage, fails_fast=True)
-_session = Session(_store, lease_seconds=LEASE_SECONDS)
-"""Renews all of this process's locks that have no timeout."""
-_session.start()
 
 
-class _Lock(Lock):
-    """As in redis-py, only the servers judge a release, and it raises if they do not answer."""
-
-    @override
-    async def _release_lease(self, lease: Any, call: Any) -> bool:
-        return await self.leases.release_now([lease], call)
+class _Acquisition(NamedTuple):
+    lease: HeldLease
+    leases: LeaseSet
 
 
 class CacheLock:
-    """The lock at *key*. Threads may share the object, and each call of ``acquire`` competes."""
+    """The lock at *key*. With *thread_local*, a thread sees only its own acquisition."""
 
     def __init__(
         self,
@@ -53,6 +51,7 @@ class CacheLock:
         sleep: float,
         blocking: bool,
         blocking_timeout: float | None,
+        thread_local: bool,
     ) -> None:
         if timeout and not TIMEOUT_SECONDS_MIN <= timeout < inf:
             raise ValueError(
@@ -64,8 +63,7 @@ class CacheLock:
         self._sleep = sleep
         self._blocking = blocking
         self._blocking_timeout = blocking_timeout
-        self._locks_by_thread: dict[int, Lock] = {}
-        """The acquisitions that have not been released, oldest first."""
+        self._local = threading.local() if thread_local else SimpleNamespace()
 
     def acquire(
         self,
@@ -78,43 +76,88 @@ class CacheLock:
         blocking = self._blocking if blocking is None else blocking
         seconds = self._blocking_timeout if blocking_timeout is None else blocking_timeout
         deadline = inf if seconds is None else boot_seconds() + seconds
-        lock = self._new_lock()
-        while not lock.acquire(timeout_seconds=0, auto_renew=False):
+        while not self._try_to_acquire():
             if not blocking or boot_seconds() + sleep > deadline:
                 return False
             time.sleep(sleep)
-        self._locks_by_thread.pop(get_ident(), None)
-        self._locks_by_thread[get_ident()] = lock
+        return True
+
+    def _try_to_acquire(self) -> bool:
+        lease_seconds = float(self._timeout or LEASE_SECONDS)
+        lock = Lock(_store, key=self._key, lease_seconds=lease_seconds, on_lost=_warn_of_loss)
+        if not lock.acquire(timeout_seconds=0, auto_renew=not self._timeout):
+            return False
+        lease = lock.leases.find(self._key)
+        if lease is None or not lock.seconds_left:  # It has ended, and may be another thread's.
+            return False
+        if self._timeout:
+            lock.leases.forget(lease)  # It can be extended, so only the servers know its end.
+        self._local.acquisition = _Acquisition(lease, lock.leases)
         return True
 
     def release(self) -> None:
-        """Release this thread's acquisition, or else the newest. Raises LockError, ClientError."""
+        """Release the lock. In an outage, this raises, and a thread finishes the release."""
+        lease, leases = self._require_acquisition()
+        self._local.acquisition = None
+        leases.forget(lease)
         try:
-            lock = (
-                self._locks_by_thread.pop(get_ident(), None) or self._locks_by_thread.popitem()[1]
-            )
-            was_held = lock.release()
-        except (KeyError, LockLostError):  # A forked child does not hold its parent's lock.
-            raise LockError(f"{self._key!r} cannot be released: it was not acquired") from None
-        if not was_held:
-            raise LockNotOwnedError(f"{self._key!r} has timed out or was lost before its release")
+            self._call_if_owned(lease, "DEL")
+        except BaseException:
+            leases.release_in_background(lease)
+            raise
+
+    def extend(
+        self,
+        additional_time: float,
+        replace_ttl: bool = False,  # noqa: FBT001, FBT002 - redis-py's signature
+    ) -> bool:
+        """Add seconds to the time that the lock has left, or replace that time. Return True."""
+        lease, _ = self._require_acquisition()
+        if not self._timeout:
+            raise LockError("a lock without a timeout cannot be extended")
+        milliseconds = int(1000 * additional_time)
+        if not replace_ttl:
+            milliseconds += _store.call("PTTL", self._key)
+        if milliseconds > 0:
+            self._call_if_owned(lease, "PEXPIRE", milliseconds)
+        else:
+            self._call_if_owned(lease, "EXISTS")
+        return True
+
+    def reacquire(self) -> bool:
+        """Begin the lock's timeout again, and return True."""
+        return self.extend(self._timeout or 0, replace_ttl=True)
 
     def locked(self) -> bool:
         """Return whether anybody holds the lock."""
-        return self._new_lock().holder() is not None
+        return bool(_store.exists(self._key))
+
+    def owned(self) -> bool:
+        """Return whether this object, and with *thread_local* this thread, holds the lock."""
+        acquisition = getattr(self._local, "acquisition", None)
+        return acquisition is not None and _store.get(self._key) == acquisition.lease.value
 
     def __enter__(self) -> Self:
         if not self.acquire():
-            raise LockError(f"{self._key!r} could not be acquired in time")
+            raise LockError("the lock could not be acquired in time")
         return self
 
     def __exit__(self, *_: object) -> None:
         self.release()
 
-    def _new_lock(self) -> Lock:
-        if not self._timeout:
-            return _Lock(_session, key=self._key)
-        # A timeout is no reason for a warning.
-        return _Lock(
-            _store, key=self._key, lease_seconds=float(self._timeout), on_lost=lambda _: None
-        )
+    def _require_acquisition(self) -> _Acquisition:
+        acquisition: _Acquisition | None = getattr(self._local, "acquisition", None)
+        if acquisition is None:
+            raise LockError(
+                "the lock was not acquired. If another thread has acquired it, pass "
+                "thread_local=False to cache.lock"
+            )
+        return acquisition
+
+    def _call_if_owned(self, lease: HeldLease, name: str, *arguments: int) -> None:
+        if _store.transaction({self._key: lease.value}, (name, self._key, *arguments)) is None:
+            raise LockNotOwnedError("the lock has timed out, or was lost")
+
+
+def _warn_of_loss(_key: str) -> None:
+    log.warning("a cache.lock is lost: it could not be renewed in time, or its key was deleted")

@@ -1,21 +1,29 @@
-"""Sends the cache's commands through its circuit breaker, and lets its writers evict."""
+"""
+Sends the cache's commands. Each function raises ClientError in an outage.
+
+A small entry that ``add`` has made with a timeout may serve as a lock. It has a *marker*, a second
+key with the same timeout, which tells eviction to spare it.
+"""
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Any, TypeAlias
 
-from multipaxos.client import ClientError, CommandError, RefusedError
-from multipaxos.django.cache_copies import cache_copies
-from multipaxos.django.cache_eviction import PREFIX, evict, is_check_due
-from multipaxos.django.circuit_breaker import breaker
-from multipaxos.django.stores import TIMEOUT_SECONDS
+from multipaxos.client import CommandError, RefusedError
+from multipaxos.client.sessions.request_state import RETRYABLE_CODES
+from multipaxos.django.stores import store_of
 from multipaxos.joining.eviction import charged_bytes
 from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 
+PREFIX = b"django-cache/"
+MARKER_PREFIX = PREFIX + b"#added/"
+"""No entry begins with this, because its alias's LOCATION is percent-encoded."""
 KEYS_PER_REQUEST = 500
+KEYS_PER_SCAN = 1000
+"""Few enough that other requests hardly wait for a step of a scan."""
 BYTES_PER_REQUEST = 2**18
 """A request with several entries ends once it has this size, and then counts as large."""
 SLOWEST_BYTES_PER_SECOND = 2**20
@@ -24,75 +32,75 @@ LOG_INTERVAL_SECONDS = 60.0
 Write: TypeAlias = tuple[Any, ...]
 """A SET or a DEL of one key."""
 
+cache_store = store_of("cache")
 _logged_at: dict[str, float] = {}
 
 
-def read(*command: str | bytes) -> Any:
-    """Return the result of *command*, or None during an outage."""
-    if breaker.is_open:
-        return None
-    try:
-        return breaker.store.call(*command)
-    except ClientError as error:
-        breaker.open(error)
-        return None
+def marker_of(name: bytes) -> bytes:
+    """Return the marker of the entry *name*."""
+    return MARKER_PREFIX + name.removeprefix(PREFIX)
 
 
-def read_values(names: list[bytes]) -> list[bytes | None]:
-    """Return the stored value of each of *names*. It is None for a miss, as during an outage."""
-    if not breaker.is_open:
-        try:
-            return cache_copies.get_many(names)
-        except ClientError as error:
-            breaker.open(error)
-    return [None] * len(names)
+def entry_of(key: bytes) -> bytes:
+    """Return the entry that *key* marks, or else *key*."""
+    return PREFIX + key.removeprefix(MARKER_PREFIX) if key.startswith(MARKER_PREFIX) else key
 
 
-def try_to_write(writes: list[Write]) -> bool:
-    """Return whether all *writes* have succeeded. If not, their keys are deleted, now or later."""
-    names = [write[1] for write in writes]
-    if breaker.drop_if_open(names):
-        return False
-    try:
-        refusal = _write_or_get_refusal(writes)
-        if refusal:
-            breaker.store.delete(*names)
-            log_rarely(logging.WARNING, "the cluster refuses a set of the cache: %s", refusal)
-    except ClientError as error:
-        breaker.open(error, names)
-        return False
-    sometimes_evict(writes)
-    return not refusal
-
-
-def _write_or_get_refusal(writes: list[Write]) -> str:
-    """Return why the cluster, which may be full, refuses the *writes*; empty if it takes them."""
+def write_or_delete(writes: list[Write]) -> bool:
+    """Return whether the cluster, which may be full, takes *writes*. If not, delete their keys."""
     timeout_seconds = None
     if (size := sum(map(charged_bytes, writes))) > BYTES_PER_REQUEST:
         # A large write needs longer, so a small write finds out whether there is an outage.
-        breaker.store.delete(PREFIX)
-        timeout_seconds = TIMEOUT_SECONDS + size / SLOWEST_BYTES_PER_SECOND
+        _write_nothing()
+        timeout_seconds = cache_store.timeout_seconds + size / SLOWEST_BYTES_PER_SECOND
     try:
         if len(writes) == 1:
-            breaker.store.call(*writes[0], timeout_seconds=timeout_seconds)
+            cache_store.call(*writes[0], timeout_seconds=timeout_seconds)
         else:
-            breaker.store.transaction({}, *writes, timeout_seconds=timeout_seconds)
+            cache_store.transaction({}, *writes, timeout_seconds=timeout_seconds)
     except (CommandError, RefusedError) as error:
-        return str(error)
-    return ""
-
-
-def call(*command: Any) -> Any:
-    """Return the result of *command*, which must not see a stale key. Raises ClientError."""
-    breaker.wait_until_closed()
-    return breaker.store.call(*command, timeout_seconds=TIMEOUT_SECONDS)
+        if isinstance(error, RefusedError) and error.code in RETRYABLE_CODES:
+            raise  # The cluster has not answered in time.
+        delete_entries([write[1] for write in writes])
+        log_rarely(logging.WARNING, "the cluster refuses a set of the cache: %s", error)
+        return False
+    return True
 
 
 def call_if_exists(name: str, key: Any, *arguments: Any) -> Any:
     """Return the result or Failure of the command *name*, or None if *key* is missing."""
     exists = expect_result(("EXISTS", key), 1)
-    results = call(*pack_conditional_transaction([exists], [(name, key, *arguments)]))
+    results = cache_store.call(*pack_conditional_transaction([exists], [(name, key, *arguments)]))
     return None if results is None else results[0]
+
+
+def delete_entries(names: Sequence[bytes]) -> int:
+    """Delete any number of entries with their markers, and return how many have existed."""
+    deleted_count = 0
+    for start in range(0, len(names), KEYS_PER_SCAN):
+        batch = names[start : start + KEYS_PER_SCAN]
+        counts = cache_store.transaction({}, ("DEL", *batch), ("DEL", *map(marker_of, batch)))
+        assert counts is not None, "it has no condition"
+        deleted_count += counts[0]
+    return deleted_count
+
+
+def delete_matching(pattern: bytes) -> int:
+    """Delete the entries that match *pattern*, and return their number."""
+    deleted_count = 0
+    cursor = None
+    while cursor != b"0":
+        scan = ("SCAN", cursor or 0, "MATCH", pattern, "COUNT", KEYS_PER_SCAN)
+        cursor, names = cache_store.call(*scan)
+        deleted_count += delete_entries(names)
+    # The scan misses entries whose deletion by somebody else still waits for local copies.
+    _write_nothing()
+    return deleted_count
+
+
+def _write_nothing() -> None:
+    """Wait as any write does: for a majority, and until no local copy predates an earlier write."""
+    cache_store.delete(PREFIX)
 
 
 def batches(writes: list[Write]) -> Iterator[list[Write]]:
@@ -110,21 +118,8 @@ def batches(writes: list[Write]) -> Iterator[list[Write]]:
         yield batch
 
 
-def sometimes_evict(writes: list[Write]) -> None:
-    """Check the cache's size, with a probability that grows with the size of *writes*."""
-    if breaker.is_open or not is_check_due(sum(map(charged_bytes, writes))):
-        return
-    try:
-        evicted_count = evict(breaker.store)
-    except ClientError as error:
-        breaker.open(error)
-        return
-    if evicted_count:
-        log_rarely(logging.INFO, "the cache is full, and has just evicted %d keys", evicted_count)
-
-
 def log_rarely(level: int, template: str, *arguments: object) -> None:
-    """Log a message, unless one with this *template* was logged in the last minute."""
+    """Log a message at most once a minute. It must name no key, which can be a session's id."""
     if boot_seconds() >= _logged_at.get(template, -inf) + LOG_INTERVAL_SECONDS:
         _logged_at[template] = boot_seconds()
         log.log(level, template, *arguments)

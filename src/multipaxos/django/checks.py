@@ -109,8 +109,9 @@ def _project_warnings() -> Iterator[tuple[str, str]]:
 def _part_warnings() -> Iterator[tuple[str, str]]:
     first_aliases: dict[tuple[str, str], str] = {}
     for alias, entry in options.cache_aliases().items():
-        if entry.get("OPTIONS"):
-            yield "W005", f"The cache {alias!r} ignores OPTIONS. Its size is MULTIPAXOS_CACHE_MIB."
+        if ignored := sorted({*entry.get("OPTIONS", ())} - {"IGNORE_EXCEPTIONS"}):
+            problem = f"The cache {alias!r} ignores the OPTIONS {', '.join(ignored)}"
+            yield "W005", f"{problem}. Its size is MULTIPAXOS_CACHE_MIB."
         location = str(entry.get("LOCATION", ""))
         if "://" in location:
             yield "W006", f"The LOCATION of the cache {alias!r} is only a name. Remove its URL."

@@ -14,7 +14,6 @@ from django.core.handlers.base import BaseHandler
 from django.core.management import CommandError
 
 from multipaxos.django import jobs, options
-from multipaxos.django.circuit_breaker import breaker
 from multipaxos.django.session_claim import session_claim
 from multipaxos.django.stores import join_now
 from multipaxos.joining.settings import is_isolated
@@ -40,8 +39,6 @@ def middleware(get_response: Callable[..., Any]) -> NoReturn:
         _join_or_explain()
         if options.uses_sessions():
             session_claim.keep()
-        if options.cache_aliases():
-            breaker.delete_left_keys()
         if options.runs_schedules_in_web_processes():
             jobs.start_all()
             # The newest handler runs first, so the warning comes before the wait for the jobs.

@@ -18,7 +18,6 @@ directory of the server ``app-0`` holds:
 - ``secret``: the generated secret, if none was given.
 - ``server.log``, ``server.log.1`` and ``server.note``: the log and the status file.
 - ``join.lock``, ``proxy.lock`` and ``cache-N.lock``: the lock files.
-- ``cache-N.dropped-*``: keys that Django's cache has yet to delete.
 
 On Linux, ``join`` writes nothing elsewhere. A client's directory need not be writable, except for
 ``redis_url``.
@@ -59,8 +58,6 @@ PROXY_LOCK_FILE = "proxy.lock"
 """The lock file of the local Redis proxy. It has the same layout as the server's lock file."""
 CACHE_LOCK_FILE = "cache-{database}.lock"
 """The lock file through which processes take turns at evicting keys from a database."""
-DROPPED_KEYS_FILE = "cache-{database}.dropped-{id}"
-"""The keys of Django's cache that a process could not write, and that must be deleted."""
 CERTIFICATE_FILE = "replica.pem"
 """The server's certificate and key. Each start of the server makes new ones."""
 STARTING = "is starting"

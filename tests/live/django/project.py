@@ -10,15 +10,14 @@ os.environ["DJANGO_SETTINGS_MODULE"] = "hall.settings"
 django.setup()
 from django.core.cache import cache, caches
 from multipaxos import ClientError, redis_url
-from multipaxos.django import cache_eviction, cache_lock, cache_requests, circuit_breaker
+from multipaxos.django import cache_eviction, cache_lock, cache_requests
 from multipaxos.client import lazy_store, outage as outage_module
 from multipaxos.django import sessions, store, stores
 
 raises = unittest.TestCase().assertRaisesRegex
 outages = store.outage
 stores.TIMEOUT_SECONDS = {WAIT_SECONDS_MAX}
-circuit_breaker.breaker.store.timeout_seconds = {WAIT_SECONDS_MAX}
-cache_eviction.TIMEOUT_SECONDS = cache_requests.TIMEOUT_SECONDS = {WAIT_SECONDS_MAX}
+cache_store = cache_requests.cache_store
 
 def open_database(number, seconds):
     return lazy_store.open_database(store.open(), number, seconds)
@@ -28,7 +27,8 @@ def wait_until(condition):
         time.sleep(0.05)
 
 def set_timeouts(seconds):
-    circuit_breaker.breaker.store.timeout_seconds = sessions._store.timeout_seconds = seconds
+    for each in (cache_store, cache_lock._store, sessions._store):
+        each.timeout_seconds = seconds
 
 def signal_server(number):
     (lock_file,) = glob.glob(".multipaxos/localhost*.lock")
@@ -41,7 +41,7 @@ def outage():
     yield
     set_timeouts({WAIT_SECONDS_MAX})
     signal_server(signal.SIGCONT)
-    wait_until(lambda: not (circuit_breaker.breaker.is_open or outages._silences))
+    wait_until(lambda: not outages._silences)
 """
 
 

@@ -24,10 +24,10 @@ asyncio.run(count())
 assert cache.decr("n") == 19
 with raises(ValueError, "not found"):
     cache.incr("missing")
-with raises(TypeError, "cannot increment"):
+with raises(TypeError, "concatenate"):
     cache.incr("é")
 
-assert [cache.touch(key, None) for key in ("n", "n", "missing")] == [True, True, False]
+assert [cache.touch(key, None) for key in ("n", "n", "missing")] == [True, False, False]
 assert cache.touch("n", 0.01)
 wait_until(lambda: "n" not in cache)
 cache.set("true", 1, timeout=0)
@@ -64,7 +64,7 @@ with raises(ValueError, "a quarter of MULTIPAXOS_CACHE_MIB"):
     cache.add("key", "x" * 2**20)
 """)
 
-    assert "dropped a set of 'key'" in printed
+    assert "the cache has dropped a set: its" in printed
 
 
 def test_a_set_that_the_quota_refuses_leaves_no_old_value(project):
@@ -105,17 +105,17 @@ assert (sessions.SessionStore("abcdefgh")["who"], cache.get("n")) == ("Ada", 7)
 """)
 
 
-def test_a_large_value_may_take_longer_than_a_miss(project):
+def test_a_large_value_may_take_longer_than_a_small_one(project):
     project.run_script("""
 from multipaxos import UnknownOutcomeError
-execute = circuit_breaker.breaker.store.execute
+execute = cache_store.execute
 
 def execute_slowly(*command, timeout_seconds=None):
     if command[0] == "SET" and timeout_seconds is None:
         raise UnknownOutcomeError("no answer in time")
     return execute(*command, timeout_seconds=timeout_seconds)
 
-circuit_breaker.breaker.store.execute = execute_slowly
+cache_store.execute = execute_slowly
 cache.set("page", "x" * 2**21)
 assert len(cache.get("page")) == 2**21
 """)

@@ -26,8 +26,7 @@ def test_delete_pattern_deletes_the_matches_and_long_keys_of_its_alias_and_versi
     project.configure(ALIASES)
 
     project.run_script("""
-from multipaxos.django import cache_eviction
-cache_eviction.KEYS_PER_SCAN = 2
+cache_requests.KEYS_PER_SCAN = 2
 keys = ["user:1", "user:22", "user:é", "other", "x" * 300]
 for alias in caches:
     caches[alias].set_many(dict.fromkeys(keys, 1))
@@ -65,6 +64,7 @@ with cache.lock("report#token") as lock:
 with raises(LockError, "was not acquired"):
     lock.release()
 
+lock = cache.lock("report", thread_local=False)
 assert lock.acquire()
 ThreadPoolExecutor().submit(lock.release).result()
 assert not lock.locked()
@@ -113,9 +113,7 @@ def test_a_release_raises_in_an_outage_and_is_finished_afterwards(project):
 lock = cache.lock("a", timeout=3600)
 assert lock.acquire()
 with outage(), raises(ClientError, "."):
-    cache_lock._store.timeout_seconds = 0.2
     lock.release()
-cache_lock._store.timeout_seconds = 100
 wait_until(lambda: not lock.locked())
 """)
 

@@ -14,7 +14,6 @@ HELPERS = """
 import random, threading
 from multipaxos.django import cache_copies, cache_eviction, overview
 cache_copies.INQUIRY_SECONDS = 0.5
-cache_store = circuit_breaker.breaker.store
 execute = cache_store.execute
 requests = []
 
@@ -53,8 +52,8 @@ def is_stale_after(write):
 def evict():
     from django.test import override_settings
     with override_settings(MULTIPAXOS_CACHE_MIB=1e-9):
-        while not cache_eviction.evict(cache_store):  # Its scan may miss the only key.
-            pass
+        while cache_store.size():  # Its scan may miss the only key.
+            cache_eviction.evict()
 
 WRITES = dict(
     set=lambda: cache.set("n", 2),
