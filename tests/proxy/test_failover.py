@@ -347,10 +347,10 @@ def test_the_proxy_of_join_closes_only_connections_on_which_nothing_can_be_half_
     cluster.run()
     assert busy.read() == [1]
     cluster.cut_off.update("ABC")
-    sent.send("INCR sent")
+    sent.send(["INCR", "sent"])
     cluster.run_until(harness.proxy.why_not_ready)
     cluster.run(0.5)
-    busy.send("INCR later")
+    busy.send(["INCR", "later"])
     reconnected = harness.connect("INCR later")
 
     cluster.run(TIMEOUT_SECONDS - 1)

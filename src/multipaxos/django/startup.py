@@ -13,7 +13,6 @@ from django.core.handlers.base import BaseHandler
 from django.core.management import CommandError
 
 from multipaxos.django import options, web_servers
-from multipaxos.django.circuit_breaker import breaker
 from multipaxos.django.session_claim import session_claim
 from multipaxos.django.stores import join_now
 from multipaxos.joining.settings import is_isolated
@@ -39,8 +38,6 @@ def middleware(get_response: Callable[..., Any]) -> NoReturn:
         _join_or_explain()
         if options.uses_sessions():
             session_claim.keep()
-        if options.cache_aliases():
-            breaker.delete_left_keys()
         if options.runs_schedules_in_web_processes():
             web_servers.run_schedules()
     raise MiddlewareNotUsed("it only acts at the start")
