@@ -37,7 +37,7 @@ def _errors() -> Iterator[tuple[str, str]]:
         "E003": options.runs_schedules_in_web_processes,
         "E004": _check_sessions_are_kept,
         "E005": jobs.declared_keys,
-        "E006": options.check_no_broker_url,
+        "E006": options.check_no_celery_urls,
         "E008": _check_channel_layers,
         "E009": options.local_cache_bytes_max,
     }
@@ -109,8 +109,9 @@ def _project_warnings() -> Iterator[tuple[str, str]]:
 def _part_warnings() -> Iterator[tuple[str, str]]:
     first_aliases: dict[tuple[str, str], str] = {}
     for alias, entry in options.cache_aliases().items():
-        if entry.get("OPTIONS"):
-            yield "W005", f"The cache {alias!r} ignores OPTIONS. Its size is MULTIPAXOS_CACHE_MIB."
+        if ignored := sorted({*entry.get("OPTIONS", ())} - {"IGNORE_EXCEPTIONS"}):
+            problem = f"The cache {alias!r} ignores the OPTIONS {', '.join(ignored)}"
+            yield "W005", f"{problem}. Its size is MULTIPAXOS_CACHE_MIB."
         location = str(entry.get("LOCATION", ""))
         if "://" in location:
             yield "W006", f"The LOCATION of the cache {alias!r} is only a name. Remove its URL."
