@@ -152,6 +152,8 @@ class ChannelLayer(RedisChannelLayer):
         pop = self._pops.get(key)
         if pop is None or pop.done() or pop.get_loop() is not asyncio.get_running_loop():
             pop = self._pops[key] = asyncio.create_task(self._pop(key))
+            # If the last consumer has left, the closing of the connection is no error to be logged.
+            pop.add_done_callback(lambda pop: pop.cancelled() or pop.exception())
         return pop
 
     async def _pop(self, key: str) -> None:
@@ -166,10 +168,3 @@ class ChannelLayer(RedisChannelLayer):
     async def flush(self) -> None:
         self._popped.clear()
         await super().flush()
-
-    async def close_pools(self) -> None:
-        while self._pops:
-            _, pop = self._pops.popitem()
-            if pop.get_loop() is asyncio.get_running_loop():
-                pop.cancel()
-        await super().close_pools()
