@@ -37,7 +37,8 @@ class MultipaxosConfig(AppConfig):
         checks.register(check_deployment, deploy=True)
         if isolation.is_test_program():  # It runs no system checks.
             options.check_no_celery_urls()
-        if "celery.concurrency" in sys.modules and find_spec("redis"):  # It may become a worker.
+        # A worker under gevent, and a spawned process of a pool, load our transport too late.
+        if "celery.concurrency" in sys.modules and find_spec("redis"):
             import_module("multipaxos.django.celery_worker")
         with suppress(ImproperlyConfigured):  # The checks report an invalid value.
             reserve_databases(options.occupied_databases())

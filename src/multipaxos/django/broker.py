@@ -5,7 +5,7 @@ from typing import Any
 import redis
 from kombu.transport.redis import Transport as RedisTransport
 
-from multipaxos.django import delivery
+from multipaxos.django import celery_worker, delivery  # noqa: F401 - it prepares workers
 from multipaxos.django.atomic_guard import refuse_in_atomic
 from multipaxos.django.celery_connection import Connection, waits_in_tasks
 from multipaxos.django.stores import broker_url

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Any
 
-from celery import bootsteps, current_app, signals, states
+from celery import VERSION, bootsteps, current_app, signals, states
 from celery.app.annotations import resolve_all as resolve_annotations
 from celery.app.trace import build_tracer
 from celery.exceptions import MaxRetriesExceededError
@@ -29,11 +29,28 @@ class _HoldTasks(bootsteps.StartStopStep):
     """Runs whenever the worker has connected, before it takes tasks."""
 
     requires = ("celery.worker.consumer.tasks:Tasks",)
+    _must_mend_pool = VERSION < (5, 7)
 
     def start(self, consumer: Any) -> None:
         channel = consumer.task_consumer.channel
         if channel.ack_emulation:
             channel.hold_tasks(consumer.controller)
+        if self._must_mend_pool and consumer.pool.uses_semaphore and consumer.pool.flush:
+            self._must_mend_pool = False
+            _keep_running_jobs(consumer.pool)
+
+
+def _keep_running_jobs(pool: Any) -> None:
+    """At a broken connection, older pools forget their running tasks, and acknowledge none."""
+    own_flush = pool.flush
+    jobs = pool._pool._cache  # noqa: SLF001
+
+    def flush() -> None:
+        running = {number: job for number, job in jobs.items() if job.accepted()}
+        own_flush()
+        jobs.update({number: job for number, job in running.items() if not job.ready()})
+
+    pool.flush = flush
 
 
 def _prepare_worker(sender: Any, **_: Any) -> None:

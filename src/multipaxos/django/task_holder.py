@@ -117,9 +117,10 @@ class Holder:
             del self.tasks[tag]
 
     def requeue(self, tag: str) -> None:
-        """Return a task to the back of its queue."""
+        """Return a task to the back of its queue, or to the front if its process has died."""
         if task := self.tasks.get(tag):
-            self._give_back(self._client, task.held_key, [task.message], push="LPUSH")
+            push = "RPUSH" if self._client.exists(self.attempts_key(tag)) else "LPUSH"
+            self._give_back(self._client, task.held_key, [task.message], push)
             del self.tasks[tag]
 
     def keep_only(self, tasks: dict[str, HeldTask]) -> None:

@@ -41,9 +41,9 @@ def insist(self, how):
     if note(how) < 5:
         raise Reject(requeue=True) if how == "reject" else self.retry(countdown=0)
 
-@signals.worker_ready.connect
+@signals.celeryd_after_setup.connect
 def report(**_):
-    print("acks late:", late.acks_late, early.acks_late, crash.acks_late, file=sys.__stdout__)
+    print(f"acks late: {late.acks_late} {early.acks_late} {crash.acks_late}", file=sys.__stdout__)
 
 def broker():
     return redis.Redis.from_url(stores.broker_url())
@@ -72,10 +72,6 @@ class CeleryProject(DjangoProject):
         self.append("hall/tasks.py", TASKS)
         self.configure('CELERY_RESULT_BACKEND = "multipaxos.django.results:Backend"')
         (machine.folder / "runs").touch()
-        # The server outlives the workers that the tests kill.
-        self.start_script(
-            "stores.broker_url(); store.get('up'); print('up'); time.sleep(600)"
-        ).wait_for("up")
 
     def set_options(self, **options):
         self.configure(f"CELERY_BROKER_TRANSPORT_OPTIONS = {options}")
@@ -99,7 +95,11 @@ class CeleryProject(DjangoProject):
 
 @pytest.fixture
 def project(machine):
-    return CeleryProject(machine)
+    """The project, with a server that outlives the workers that the tests kill."""
+    project = CeleryProject(machine)
+    source = "stores.broker_url(); store.get('up'); print('up'); time.sleep(600)"
+    project.start_script(source).wait_for("up")
+    return project
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
@@ -159,6 +159,58 @@ with raises(Exception, "died in all 3 attempts"):
     app.AsyncResult("crash").get()
 """)
     assert project.runs().count("crash") == 3
+
+
+def test_a_task_whose_process_has_died_does_not_wait_behind_its_queue(project):
+    project.configure("CELERY_WORKER_LOST_WAIT = 0.1")
+    project.send("crash.delay(); late.delay('second'); late.delay('third')")
+
+    project.start_worker("--concurrency 1 --prefetch-multiplier 1")
+
+    project.wait_for_runs("third")
+    assert project.runs() == ["crash", "crash", "crash", "second", "third"]
+
+
+def test_workers_take_over_and_drain_a_queue_that_has_filled_the_store(project):
+    project.set_options(visibility_timeout=2)
+    project.configure("CELERY_TASK_IGNORE_RESULT = True")
+    project.send("""
+late.delay("first", until="go")
+for number in range(20):
+    late.delay(f"task{number}")
+broker().set("ballast", "x" * 2**21)
+store.set_rule("quota_mib", 1)
+with raises(Exception, "quota"):
+    late.apply_async(["refused"], retry=False)
+""")
+    worker = project.start_worker()
+    project.wait_for_runs("first")
+
+    worker.kill()
+    project.touch("go")
+    project.start_worker()
+
+    project.send("wait_until(lambda: not broker().exists('celery') and is_drained())")
+    assert sorted(project.runs()) == sorted(["first", "first", *(f"task{n}" for n in range(20))])
+
+
+def test_a_task_in_kombus_own_records_returns_only_after_kombus_timeout(project):
+    """A worker of release 0.14.0 keeps such records."""
+    project.send("""
+late.delay("overdue"), late.delay("held")
+with app.connection() as connection:
+    channel = connection.default_channel
+    channel.do_restore = False
+    overdue, held = channel.basic_get("celery"), channel.basic_get("celery")
+for message, age_seconds in (overdue, 3700), (held, 1800):
+    broker().zadd("unacked_index", {message.delivery_tag: time.time() - age_seconds})
+""")
+
+    project.start_worker()
+
+    project.wait_for_runs("overdue")
+    project.send("assert broker().hlen('unacked') == 1")
+    assert project.runs() == ["overdue"]
 
 
 def test_only_a_death_counts_as_an_attempt_and_only_a_death_repeats_a_task(project):
@@ -273,7 +325,8 @@ wait_until(lambda: not broker().hexists("unacked_heartbeats", "unacked_by:dead:c
     ],
     ids=["no namespace", "in code", "old names", "namespace", "annotation", "another broker"],
 )
-def test_a_projects_own_settings_win(project, configuration, expected):
+def test_a_projects_own_settings_win(machine, configuration, expected):
+    project = CeleryProject(machine)
     path = project.machine.folder / "hall/tasks.py"
     guides = 'app.config_from_object("django.conf:settings", namespace="CELERY")'
     transport = 'TRANSPORT = "multipaxos.django.broker:Transport"\n'
