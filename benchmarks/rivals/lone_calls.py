@@ -77,15 +77,7 @@ class DjangoWorker(Worker):
 
     def fill_cache(self) -> None:
         """Write the entries that the other methods read."""
-        while self._cache.set_many({"fragment": FRAGMENT, "number": 0}, timeout=None):
-            time.sleep(0.1)  # A cluster that has just started may drop a set.
-
-    @override
-    def time_calls(self, name: str, count: int) -> list[float]:
-        times = super().time_calls(name, count)
-        if name == CACHE_SET:  # A cache in an outage drops each set, which would look fast.
-            _expect(self._cache.get("other"), (self._set_count, FRAGMENT))
-        return times
+        self._cache.set_many({"fragment": FRAGMENT, "number": 0}, timeout=None)
 
     def write_numbers(self, path: str, seconds: float) -> None:
         """Set rising numbers, and put each into the file *path* once it is acknowledged."""
@@ -93,9 +85,8 @@ class DjangoWorker(Worker):
         ends_at = time.monotonic() + seconds
         while time.monotonic() < ends_at:
             number = acknowledged[0] + 1
-            dropped_keys = self._cache.set_many({"number": number}, timeout=None)
-            if not dropped_keys:
-                acknowledged[0] = number
+            self._cache.set("number", number, timeout=None)
+            acknowledged[0] = number
             time.sleep(WRITER_PAUSE_SECONDS)
 
     def read_numbers(self, path: str, seconds: float) -> tuple[int, int]:

@@ -55,20 +55,12 @@ def crawl(project: DjangoProject) -> None:
         future.result()
     print(f"  {len(batches) * BATCH_PAGES} pages in {time.time() - began:.0f} s")
 
-    _report_dropped_sets(project, since=began)
     _check_tickets(project, seats)
     _check_schedule(project, since=began, victim=victim)
     for replica in (*project.voters, "extra"):
         _report_memory(project, replica)
     if project.restarts() != restarts + 1:
         raise ScenarioError(f"a replica has ended, apart from the one kill of {victim}")
-
-
-def _report_dropped_sets(project: DjangoProject, *, since: float) -> None:
-    """Print how many sets never reached the cluster, and so did not help to fill the cache."""
-    logs = project.run(f"docker compose logs --since {since:.0f}")
-    counts = [*map(int, re.findall(r"sets that it has dropped: (\d+)", logs))]
-    print(f"  the cache gave up {len(counts)} times, and dropped {sum(counts)} sets (two per page)")
 
 
 def _check_tickets(project: DjangoProject, seats: Sequence[str]) -> None:

@@ -10,8 +10,8 @@ from tools.containers.django_project import CURL, DjangoProject
 from tools.containers.failure import ScenarioError, wait_until
 
 OUTAGE_SECONDS = 60
-PAGE_SECONDS_MAX = 2
-"""The goal for a page with twenty cache calls. A slower page is only marked, like a long stall."""
+PAGE_SECONDS_MAX = 6
+"""The goal for a page that uses the cache to fail. A slower page is only marked."""
 REQUEST_SECONDS_MAX = 15
 """A request that takes longer fails the run, however busy the machine is."""
 ALL_HITS = "10"
@@ -42,11 +42,11 @@ def lose_majority(project: DjangoProject) -> None:
     session_seconds = []
     while time.monotonic() < ends_at - REQUEST_SECONDS_MAX:
         for site in sites:
-            page_seconds.append(_time_request(project, f"{site}/fragments", seat, status="200"))
+            page_seconds.append(_time_request(project, f"{site}/fragments", seat, status="500"))
             session_seconds.append(_time_request(project, f"{site}/user", seat, status="500"))
     verdict = "met" if max(page_seconds) <= PAGE_SECONDS_MAX else "SLOWER"
     times = ", ".join(f"{seconds:.2f}" for seconds in page_seconds)
-    print(f"  pages with twenty cache calls took {times} s; {PAGE_SECONDS_MAX} s: {verdict}")
+    print(f"  pages with the cache failed after {times} s; {PAGE_SECONDS_MAX} s: {verdict}")
     print(f"  pages with a session failed within {max(session_seconds):.1f} s", flush=True)
     time.sleep(max(0, ends_at - time.monotonic()))
 

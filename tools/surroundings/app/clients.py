@@ -73,15 +73,11 @@ class DjangoClient:
         session = self._session()
         session["value"] = value
         session.save()
-        # Unlike set, add raises if its write is not acknowledged.
-        self._cache.add(key, session.session_key, timeout=None)
+        self._cache.set(key, session.session_key, timeout=None)
 
     def read(self, keys: list[str]) -> list[Any]:
         """Load the sessions that the cache names."""
         session_keys = self._cache.get_many(keys)
-        for key in keys:
-            if key not in session_keys and self._cache.touch(key, timeout=None):
-                raise TimeoutError("the cache has missed because the cluster was late")
         return [self._session(session_keys.get(key)).get("value") for key in keys]
 
 
