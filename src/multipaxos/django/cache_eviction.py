@@ -7,7 +7,6 @@ takes a random sample of the keys, and deletes all but the small entries that ha
 
 import logging
 from collections.abc import Collection
-from contextlib import suppress
 from random import SystemRandom
 from typing import Any
 
@@ -22,7 +21,7 @@ from multipaxos.django.cache_requests import (
     marker_of,
 )
 from multipaxos.joining.eviction import CacheUsage, charged_bytes, choose_victims
-from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction, pack_pipeline
+from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
 
 CHECKS_PER_FILL = 256
 """On average, the size is checked this many times while the cache's size is written."""
@@ -41,8 +40,10 @@ def sometimes_evict(writes: list[Write]) -> None:
     """Check the cache's size, with a probability that grows with the size of *writes*."""
     bytes_per_check = min(options.cache_bytes_max() / CHECKS_PER_FILL, BYTES_PER_CHECK_MAX)
     if _random.random() * bytes_per_check < sum(map(charged_bytes, writes)):
-        with suppress(ClientError):  # The writes have succeeded, and their caller must learn that.
+        try:
             evict()
+        except ClientError as error:  # The writes have succeeded, and their caller must learn that.
+            log_rarely(logging.WARNING, "the cache could not evict: %s", error)
 
 
 def evict() -> None:
@@ -62,7 +63,7 @@ def evict() -> None:
 
 
 def _evict_from(sample: list[bytes], spared_bytes_max: float) -> None:
-    """Delete the entries of *sample*. Spare the locks, if its keys of locks take few bytes."""
+    """Delete the entries of *sample*, except the small marked ones if they take few bytes."""
     names = [*{entry_of(key) for key in sample}]
     markers = cache_store.call("MGET", *map(marker_of, names))
     marked = [name for name, marker in zip(names, markers, strict=True) if marker is not None]
@@ -83,9 +84,9 @@ def _evict_from(sample: list[bytes], spared_bytes_max: float) -> None:
 
 
 def _value_lengths(names: list[bytes]) -> dict[bytes, int]:
-    reads: list[Any] = [("STRLEN", name) for name in names]
-    lengths = cache_store.call(*pack_pipeline(reads, reads=True)) if reads else ()
-    return dict(zip(names, lengths, strict=True))
+    reads = [("STRLEN", name) for name in names]
+    lengths = cache_store.transaction({}, *reads) if reads else None
+    return dict(zip(names, lengths or (), strict=True))
 
 
 def _delete_unless_added(unmarked: Collection[bytes], marked_lengths: dict[bytes, int]) -> None:

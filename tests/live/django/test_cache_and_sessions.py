@@ -67,6 +67,74 @@ with raises(ValueError, "a quarter of MULTIPAXOS_CACHE_MIB"):
     assert "the cache has dropped a set: its" in printed
 
 
+def test_eviction_spares_small_added_entries_up_to_half_of_the_cache(project):
+    project.configure(SMALL_CACHES)
+
+    printed = project.run_script("""
+import random
+cache_eviction._random = random.Random(1)
+size = lambda: store.status()["database_bytes"].get("15", 0)
+
+def write_pages():
+    for n in range(60):
+        cache.set_many({f"page{n}.{part}": "x" * 10_000 for part in range(10)})
+
+locks = [f"lock{n}" for n in range(50)]
+assert all(cache.add(key, key if n % 2 else n, 3600) for n, key in enumerate(locks))
+assert cache.touch("lock0", 7200)
+assert cache_store.call("TTL", cache_requests.marker_of(cache._name("lock0", None))) > 3600
+others = [f"{kind}{n}" for kind in ("large", "forever", "grown", "computed") for n in range(10)]
+for n in range(10):
+    cache.add(f"large{n}", "x" * 2000, 3600)
+    cache.add(f"forever{n}", 1, None)
+    cache.add(f"grown{n}", 1, 3600)
+    cache.set(f"grown{n}", "x" * 2000, 3600)
+    cache.get_or_set(f"computed{n}", 1, 3600)
+while cache.get_many(others):
+    write_pages()
+assert len(cache.get_many(locks)) == 50
+cache.clear()
+assert size() == 0
+
+print("now too many")
+for n in range(800):
+    cache.add(n, "x" * 1000, 3600)
+assert size() < 1.1 * 2**20
+""")
+
+    before, _, after = printed.partition("now too many")
+    assert "evicted even if they serve as locks" in after
+    assert "evicted even if" not in before
+
+
+def test_eviction_leaves_an_entry_that_becomes_a_lock_during_the_round(project):
+    project.run_script("""
+delete = cache_eviction._delete_unless_added
+
+def add_first(*victims):
+    cache.delete("a")
+    assert cache.add("a", 1, 3600)
+    delete(*victims)
+
+cache_eviction._delete_unless_added = add_first
+for _ in ("without a marker", "with a marker"):
+    cache.set("a", "x" * 2000)
+    cache_eviction._evict_from([cache._name("a", None)], 2**20)
+    assert cache.get("a") == 1
+""")
+
+
+def test_an_atomic_function_may_not_add_or_count(project):
+    project.run_script("""
+cache.set("n", 1)
+for call in (lambda: cache.add("a", 1), lambda: cache.incr("n"), lambda: cache.decr("n")):
+    with raises(TypeError, "would repeat cache"):
+        store.atomic(call)()
+assert store.atomic(lambda: cache.get_or_set("b", 2))() == 2
+assert cache.get_many("abn") == dict(b=2, n=1)
+""")
+
+
 def test_a_set_that_the_quota_refuses_leaves_no_old_value(project):
     project.run_script("""
 cache.set_many({"a": "old", "b": "old", "c": "old"})

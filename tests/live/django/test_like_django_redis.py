@@ -1,4 +1,4 @@
-"""The cache's calls ``ttl``, ``delete_pattern`` and ``lock``."""
+"""The cache's results and timeouts, and its calls ``ttl``, ``delete_pattern`` and ``lock``."""
 
 import pytest
 
@@ -9,6 +9,19 @@ MULTIPAXOS_CACHE_MIB = 0.1
 CACHES["pages"] = CACHES["default"] | {"LOCATION": "pa*"}
 CACHES["odd"] = CACHES["default"] | {"KEY_PREFIX": "[s]h*p\\\\"}
 """
+
+
+def test_calls_return_what_django_redis_returns_and_keep_timeouts(project):
+    project.run_script("""
+assert (cache.set("a", 1), cache.set("a", 1, 0), cache.set("a", 1, 0)) == (True, True, False)
+assert cache.set_many(dict(half=0.5, huge=2**63 - 1, n=1), 3600) == []
+assert (cache.incr("half"), cache.incr("huge"), cache.decr("n", 0.5)) == (1.5, 2**63, 0.5)
+assert (cache.incr_version("n"), asyncio.run(cache.aincr_version("n", version=2))) == (2, 3)
+assert min(cache.ttl("half"), cache.ttl("huge"), cache.ttl("n", version=3)) > 3000
+assert (cache.delete_many(["half", "huge", "n"]), cache.delete_many([])) == (2, None)
+with raises(ValueError, "^Key not found$"):
+    cache.incr_version("n")
+""")
 
 
 def test_ttl_tells_a_missing_key_from_one_that_never_expires(project):
@@ -81,6 +94,54 @@ with raises(ValueError, "at least 0.1 seconds"):
 with raises(TypeError, "token"):
     lock.acquire(token="mine")
 """)
+
+
+def test_only_its_owner_extends_or_releases_a_lock(project):
+    project.run_script("""
+from concurrent.futures import ThreadPoolExecutor
+from redis.exceptions import LockError, LockNotOwnedError
+key = "django-lock///:1:a"
+lock = cache.lock("a", timeout=1000)
+assert not lock.owned() and lock.acquire() and lock.owned()
+assert lock.extend(2000) and 2500 < store.call("TTL", key) <= 3000
+assert lock.extend(2000, replace_ttl=True) and 1500 < store.call("TTL", key) <= 2000
+assert lock.reacquire() and 500 < store.call("TTL", key) <= 1000
+
+calls = lock.reacquire, lambda: lock.extend(1), lock.release
+with ThreadPoolExecutor() as other_thread:
+    assert not other_thread.submit(lock.owned).result()
+    for call in calls:
+        with raises(LockError, "was not acquired"):
+            other_thread.submit(call).result()
+
+store.delete(key)  # As an operator frees the lock of a dead worker.
+with cache.lock("a") as rival:
+    assert not lock.owned()
+    for call in calls:
+        with raises(LockNotOwnedError, "was lost"):
+            call()
+    with raises(LockError, "without a timeout"):
+        rival.extend(1)
+    assert rival.owned()
+""")
+
+
+def test_an_extended_lock_can_be_released_after_its_first_timeout(project):
+    printed = project.run_script("""
+from redis.exceptions import LockNotOwnedError
+lock = cache.lock("a", timeout=1)
+while lock.acquire():
+    with contextlib.suppress(LockNotOwnedError):  # The machine may be too busy.
+        lock.extend(3600)
+        break
+cache.set("later", 1, timeout=1.5)
+wait_until(lambda: "later" not in cache)
+assert lock.owned()
+lock.release()
+assert not lock.locked()
+""")
+
+    assert "django-lock" not in printed
 
 
 def test_a_lock_with_a_timeout_ends_while_one_without_is_renewed(project):
