@@ -1,7 +1,9 @@
 """A process's copies, and the table that tells it which of them are outdated."""
 
 import os
+import shutil
 import tracemalloc
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -51,12 +53,23 @@ def replica(tmp_path, monkeypatch):
 
 def test_only_changed_keys_are_read_again(replica):
     replica.write(b"a", b"1")
-    replica.get(b"a", b"b", b"missing")
+    reads = [b"a"], [b"b"], [b"a", b"missing"]
+    for keys in reads:
+        replica.get(*keys)
+    replica.read_keys.clear()
 
     replica.write(b"b", b"2")
 
-    assert replica.get(b"a", b"b", b"missing", b"a") == [b"1", b"2", None, b"1"]
-    assert replica.read_keys == [b"a", b"b", b"missing", b"b"]
+    assert [replica.get(*keys) for keys in reads] == [[b"1"], [b"2"], [b"1", None]]
+    assert replica.read_keys == [b"b"]
+
+
+def test_a_read_of_several_keys_sees_all_of_a_write_or_none(replica):
+    replica.get(b"b")
+    replica.values = {b"a": b"new", b"b": b"new"}  # This server has not heard of the write yet.
+    replica.get(b"a")
+
+    assert replica.get(b"a", b"b") == [b"new", b"new"]
 
 
 def test_a_write_that_follows_a_read_in_its_link_outdates_the_copy(replica):
@@ -75,6 +88,7 @@ def test_a_new_server_outdates_all_copies(replica, tmp_path):
     replica.get(b"a")
 
     server = ChangeTable.create(tmp_path, [15])
+    replica.table = ChangeTable.open(tmp_path)
     assert replica.table.stamps(15, [b"a"]) is None
     server.set_usable_until(1000)
 
@@ -82,15 +96,49 @@ def test_a_new_server_outdates_all_copies(replica, tmp_path):
     assert replica.read_keys == [b"a", b"a"]
 
 
-def test_a_table_from_before_a_reboot_is_not_opened(tmp_path, monkeypatch):
+def test_a_server_with_another_clock_never_writes_to_an_open_table(replica, tmp_path, monkeypatch):
+    monkeypatch.setattr(change_table, "clock_name", lambda: "a day ahead")
+
+    ChangeTable.create(tmp_path, [15]).set_usable_until(87_400)
+
+    replica.now = 1000
+    assert replica.table.stamps(15, [b"a"]) is None
+
+
+def test_no_file_of_the_directory_is_mapped(replica, tmp_path):
+    assert replica.table is not None
+    assert str(tmp_path) not in Path("/proc/self/maps").read_text()
+
+
+def test_a_copied_directory_does_not_lead_to_the_original_table(tmp_path):
+    (tmp_path / "original").mkdir()
+    ChangeTable.create(tmp_path / "original", [15])
+
+    shutil.copytree(tmp_path / "original", tmp_path / "copy")
+
+    assert ChangeTable.open(tmp_path / "copy") is None
+
+
+def test_a_path_that_now_leads_to_another_file_is_not_opened(tmp_path):
+    os.mkfifo(tmp_path / "pipe")  # Opening it could wait for ever.
+    (tmp_path / "large").write_bytes(bytes(2**20))
+
+    for name in ("pipe", "large", "missing"):
+        descriptor = os.open(tmp_path, os.O_PATH)
+        (tmp_path / FILE_NAME).write_text(f"/proc/self/fd/{descriptor}/{name}")
+        assert ChangeTable.open(tmp_path) is None
+        os.close(descriptor)
+
+
+def test_a_table_of_another_clock_is_not_opened(tmp_path, monkeypatch):
     ChangeTable.create(tmp_path, [15])
     monkeypatch.setattr(change_table, "clock_name", lambda: "another boot")
 
     assert ChangeTable.open(tmp_path) is None
 
 
-@pytest.mark.parametrize("size", [None, 0, 100])
-def test_a_missing_or_short_file_is_not_opened(tmp_path, size):
+@pytest.mark.parametrize("size", [None, 0, 524_328])
+def test_a_missing_file_or_the_table_of_release_0_14_is_not_opened(tmp_path, size):
     if size is not None:
         (tmp_path / FILE_NAME).write_bytes(bytes(size))
 

@@ -61,10 +61,7 @@ class Rig:
 
     def _on_report(self, server, report):
         self.reports[server.uid] = report
-        replica = server.replica
-        self.checker.reported(
-            server.uid, report, chain_id=replica.chain_id, link=replica.instance - 1
-        )
+        self.checker.reported(server.replica, report)
 
     def users_of_copies(self):
         now = {uid: server.clock.peek() for uid, server in self.cluster.servers.items()}

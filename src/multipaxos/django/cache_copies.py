@@ -33,7 +33,7 @@ class CacheCopies:
         self._next_look_at = self._next_inquiry_at = -inf
         self._logged_reason: str | None = None
 
-    def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
+    def get_many(self, names: Sequence[bytes]) -> Sequence[bytes | None]:
         """Return the values of *names*, from the copies or the cluster. Raises ClientError."""
         now = boot_seconds()
         if now >= self._next_look_at:
@@ -58,7 +58,7 @@ class CacheCopies:
             self._copies = Copies(_fetch_values, bytes_max)
         table = self._table
         if table is None or table.stamps(self._database, ()) is None:
-            # A new server may have made a new file.
+            # A new server has a new table.
             table = None if why_unsupported() else ChangeTable.open(settings.directory)
             self._table = table
             self._inquire_if_due(settings, now)

@@ -9,7 +9,7 @@ from multipaxos.health.statuses import StatusResponses, successful_statuses
 from multipaxos.joining.identity import ClientOnly, find_local_entry
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.machines.keyspace.copy_rule import RULE_KEY_BY_DATABASE, switch_on_command
-from multipaxos.system.change_table import FILE_NAME, ChangeTable, why_unsupported
+from multipaxos.system.change_table import ChangeTable, why_unsupported
 
 STATUS_SECONDS = 3.0
 NO_VOTER = "this replica is no voter, and so is not told of changes"
@@ -43,7 +43,7 @@ def _obstacles(
     if own_copies["problem"]:
         yield f"its server {own_copies['problem']}"
     if own_copies["has_table"] and ChangeTable.open(settings.directory) is None:
-        yield f"this process does not share its server's clock, or cannot open {FILE_NAME}"
+        yield "this process does not share its server's release, user, PID namespace or clock"
 
 
 def allow_copies(store: Store, settings: JoinSettings, database: int) -> str | None:

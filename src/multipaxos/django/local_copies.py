@@ -11,15 +11,20 @@ from multipaxos.system.change_table import Stamp
 Fetch: TypeAlias = Callable[[Sequence[bytes]], Sequence[bytes | None]]
 """Reads the values of keys from the cluster."""
 
-ENTRY_BYTES = 450
-"""The memory that a copy takes apart from its key and value."""
+ENTRY_BYTES = 650
+"""The most memory that a copy takes for each key, apart from the key and its value."""
 
 
 class Copy(NamedTuple):
-    """A key's *value*, or None if it was missing, from a read that began at that *stamp*."""
+    """
+    The *values* of one read, which began at these *stamps*. None stands for a missing key.
 
-    stamp: Stamp
-    value: bytes | None
+    Values of different reads are never combined. A read may already see a write that the table
+    does not show yet, so the result could hold only a part of that write.
+    """
+
+    stamps: Sequence[Stamp]
+    values: Sequence[bytes | None]
 
 
 class Copies:
@@ -30,44 +35,38 @@ class Copies:
         self._bytes_max = bytes_max
         self._forget_all()
 
-    def get_many(self, keys: Sequence[bytes], stamps: Sequence[Stamp]) -> list[bytes | None]:
+    def get_many(self, keys: Sequence[bytes], stamps: Sequence[Stamp]) -> Sequence[bytes | None]:
         """Return the values of *keys*, which have these *stamps* now."""
-        values: dict[bytes, bytes | None] = {}
-        outdated: dict[bytes, Stamp] = {}
-        for key, stamp in zip(keys, stamps, strict=True):
-            copy = self._copies.get(key)
-            if copy is not None and copy.stamp == stamp:
-                values[key] = copy.value
-            else:
-                outdated[key] = stamp
-        if outdated:
-            values.update(zip(outdated, self._fetch([*outdated]), strict=True))
-        for key, stamp in outdated.items():
-            self._keep(key, Copy(stamp, values[key]))
-        return [values[key] for key in keys]
+        keys = tuple(keys)
+        copy = self._copies.get(keys)
+        if copy is None or copy.stamps != stamps:
+            copy = Copy(stamps, self._fetch(keys))
+            self._keep(keys, copy)
+        return copy.values
 
-    def _keep(self, key: bytes, copy: Copy) -> None:
+    def _keep(self, keys: tuple[bytes, ...], copy: Copy) -> None:
         if self._pid != os.getpid():
             self._forget_all()  # Another thread may have been in this method at the fork.
+        size = _size(keys, copy)
         # Waiting for the lock could deadlock a signal handler, and a copy is not needed.
-        if _size(key, copy) > self._bytes_max or not self._lock.acquire(blocking=False):
+        if size > self._bytes_max or not self._lock.acquire(blocking=False):
             return
         try:
-            if replaced := self._copies.pop(key, None):
-                self._bytes -= _size(key, replaced)
-            while self._copies and self._bytes + _size(key, copy) > self._bytes_max:
+            if replaced := self._copies.pop(keys, None):
+                self._bytes -= _size(keys, replaced)
+            while self._copies and self._bytes + size > self._bytes_max:
                 self._bytes -= _size(*self._copies.popitem(last=False))
-            self._copies[key] = copy
-            self._bytes += _size(key, copy)
+            self._copies[keys] = copy
+            self._bytes += size
         finally:
             self._lock.release()
 
     def _forget_all(self) -> None:
-        self._copies: OrderedDict[bytes, Copy] = OrderedDict()
+        self._copies: OrderedDict[tuple[bytes, ...], Copy] = OrderedDict()
         self._bytes = 0
         self._lock = threading.Lock()
         self._pid = os.getpid()
 
 
-def _size(key: bytes, copy: Copy) -> int:
-    return ENTRY_BYTES + len(key) + len(copy.value or b"")
+def _size(keys: Sequence[bytes], copy: Copy) -> int:
+    return sum(ENTRY_BYTES + len(key) for key in keys) + sum(map(len, filter(None, copy.values)))

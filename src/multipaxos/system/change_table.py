@@ -6,6 +6,11 @@ reads the key from the cluster. It may use the value again whenever the table gi
 
 The server counts a change before it makes the table usable again, and a process looks at the two in
 the opposite order. An x86 processor keeps both orders, but others need barriers that Python lacks.
+
+The table is a file in memory, because a write to a mapped file on a stalled disk would stop the
+whole process. Each run of the server has its own, which ends with its last user. A file in the
+replica's directory holds the table's path under ``/proc``. So only the server's user can open the
+table, and only from the server's PID namespace.
 """
 
 import mmap
@@ -13,20 +18,22 @@ import os
 import platform
 import secrets
 from collections.abc import Collection, Iterable
-from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
 from zlib import crc32
 
 from multipaxos.system.clock import boot_seconds, clock_name
+from multipaxos.system.files import atomic_file
 
 FILE_NAME = "changes.table"
+"""The file that holds the table's path."""
+PATH_BYTES_MAX = 64
 COUNTERS = 2**16
 WANTED_MILLISECONDS = 10_000
 """For this long after a process has asked for it, the server keeps the table usable."""
 
 # The indexes of the 64-bit words. Times are milliseconds since boot.
-_CLOCK, _WANTED_AT, _USABLE_UNTIL, _DATABASES, _GENERATION, _FIRST_COUNTER = range(6)
+_WANTED_AT, _USABLE_UNTIL, _DATABASES, _GENERATION, _FIRST_COUNTER = range(5)
 _TABLE_BYTES = 8 * (_FIRST_COUNTER + COUNTERS)
 
 Stamp: TypeAlias = tuple[int, int]
@@ -38,11 +45,13 @@ def why_unsupported() -> str | None:
         return f"they need an x86-64 processor under Linux, and this is {platform.machine()}"
     if clock_name() != clock_name():
         return "they need Linux 5.6 or newer, which tells whether two processes share a clock"
+    if not hasattr(os, "memfd_create"):
+        return "they need os.memfd_create, which this build of Python lacks"
     return None
 
 
 class ChangeTable:
-    """The table in a replica's directory."""
+    """The table of a replica's server."""
 
     def __init__(self, descriptor: int) -> None:
         self._words = memoryview(mmap.mmap(descriptor, _TABLE_BYTES)).cast("q")
@@ -51,17 +60,19 @@ class ChangeTable:
 
     @classmethod
     def create(cls, directory: Path, databases: Iterable[int]) -> "ChangeTable":
-        """Create or take over the table, which is not usable yet. Raises OSError."""
-        descriptor = os.open(directory / FILE_NAME, os.O_RDWR | os.O_CREAT, 0o600)
+        """Create a table, which is not usable yet, and name it in *directory*. Raises OSError."""
+        descriptor = os.memfd_create(_table_name(directory))
         try:
-            # On a full disk, a write to a page without space would kill the process.
+            # Without free memory, a later write to a new page would kill the process.
             os.posix_fallocate(descriptor, 0, _TABLE_BYTES)
             table = cls(descriptor)
-        finally:
+            table.outdate_all(databases)
+            with atomic_file(directory / FILE_NAME, is_durable=False) as file:
+                file.write(bytes(Path("/proc/self/fd").resolve() / str(descriptor)))
+        except OSError:
             os.close(descriptor)
-        table.outdate_all(databases)
-        table._words[_CLOCK] = _clock_id()
-        return table
+            raise
+        return table  # The descriptor stays open, because the path leads through it.
 
     @property
     def is_wanted(self) -> bool:
@@ -87,13 +98,20 @@ class ChangeTable:
 
     @classmethod
     def open(cls, directory: Path) -> "ChangeTable | None":
-        """Return the table; None unless a server with this process's clock has created it."""
+        """Return the table; None unless the server of *directory* runs, and shares our clock."""
         try:
-            with (directory / FILE_NAME).open("r+b") as file:
-                table = cls(file.fileno())
-        except (OSError, ValueError):  # The file may still be too short.
+            with (directory / FILE_NAME).open("rb") as file:
+                path = file.read(PATH_BYTES_MAX)
+            # After a restart, or in another container, the path may lead to any file. O_PATH lets
+            # us read that file's name without opening it.
+            with open(path, "rb", opener=lambda path, _: os.open(path, os.O_PATH)) as handle:
+                found = Path(f"/proc/self/fd/{handle.fileno()}")
+                if str(found.readlink()) != f"/memfd:{_table_name(directory)} (deleted)":
+                    return None
+                with found.open("r+b") as file:
+                    return cls(file.fileno())
+        except (OSError, ValueError):
             return None
-        return table if table._words[_CLOCK] == _clock_id() else None
 
     def want(self) -> None:
         """Ask the server to keep the table usable."""
@@ -112,6 +130,7 @@ def _now() -> int:
     return int(1000 * boot_seconds())
 
 
-def _clock_id() -> int:
-    """Return a number that differs after a reboot, when the times in the table mean nothing."""
-    return int.from_bytes(sha256(clock_name().encode()).digest()[:7])
+def _table_name(directory: Path) -> str:
+    """Return a name that differs for another directory, and for a clock with other times."""
+    stat = directory.stat()
+    return f"multipaxos {stat.st_dev} {stat.st_ino} {clock_name()}"

@@ -157,6 +157,18 @@ for write in WRITES.values():
 """)
 
 
+def test_a_clear_waits_for_the_copies_although_another_process_has_deleted_all_keys(replicas):
+    replicas.run("""
+def clear_second():
+    threading.Thread(target=cache.delete, args=["n"]).start()
+    wait_until(lambda: not cache.has_key("n"))
+    cache.clear()
+
+for _ in range(3):
+    assert not is_stale_after(clear_second)
+""")
+
+
 def test_no_hit_is_stale_while_each_server_is_killed(replicas):
     replicas.run(f"""{COUNT_AND_CHECK}
 for name in "abc":

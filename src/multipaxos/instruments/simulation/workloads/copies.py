@@ -63,9 +63,7 @@ class CopyWorkload:
         cluster.retry(call, uid)
 
     def _check_report(self, server: SimulatedServer, report: CopyReport) -> None:
-        replica = server.replica
-        link = replica.instance - 1
-        self.checker.reported(server.uid, report, chain_id=replica.chain_id, link=link)
+        self.checker.reported(server.replica, report)
 
     def _check_answer(self, call: ClientCall, key: str) -> None:
         if isinstance(call.outcome, Chosen) and call.outcome.result is True and call.chain:
