@@ -16,6 +16,7 @@ from multipaxos.django.cache_requests import (
     PREFIX,
     Write,
     cache_store,
+    delete_entries,
     entry_of,
     log_rarely,
     marker_of,
@@ -58,7 +59,8 @@ def evict() -> None:
         count = usage.victim_count(bytes_max)
         _, sample = choose_victims(cache_store.call, _random.getrandbits(32), count, PREFIX + b"*")
         if sample:
-            sampled_fraction = len(sample) / max(len(sample), usage.key_count)
+            # The sample's own length would mislead where earlier rounds have left only locks.
+            sampled_fraction = count / max(count, usage.key_count)
             _evict_from(sample, SPARED_FRACTION_MAX * bytes_max * sampled_fraction)
 
 
@@ -79,7 +81,8 @@ def _evict_from(sample: list[bytes], spared_bytes_max: float) -> None:
             "entries from cache.add take half of the cache, and are evicted even if they serve as "
             "locks: raise MULTIPAXOS_CACHE_MIB, or use cache.lock",
         )
-        spared = set()
+        delete_entries(names)
+        return
     _delete_unless_added(unmarked, {name: lengths[name] for name in lengths.keys() - spared})
 
 

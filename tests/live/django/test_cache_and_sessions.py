@@ -107,6 +107,19 @@ assert size() < 1.1 * 2**20
     assert "evicted even if" not in before
 
 
+def test_eviction_spares_locks_where_earlier_rounds_have_left_nothing_else(project):
+    project.configure(SMALL_CACHES)
+
+    project.run_script("""
+from unittest.mock import Mock
+cache_eviction._random = Mock(random=lambda: 0, getrandbits=lambda _: 0)
+locks = [f"lock{n}" for n in range(50)]
+assert all(cache.add(key, 1, 3600) for key in locks)
+cache.set_many(dict.fromkeys(range(8000), 1))
+assert len(cache.get_many(locks)) == 50
+""")
+
+
 def test_eviction_leaves_an_entry_that_becomes_a_lock_during_the_round(project):
     project.run_script("""
 delete = cache_eviction._delete_unless_added
