@@ -8,15 +8,17 @@ cluster in place of the real one.
 Reading order:
 
 1. ``options`` reads the project's settings, ``checks`` judges them, and ``apps`` loads the app.
-2. ``stores``: the clients that join at their first use. ``outage`` makes them fail quickly.
-3. ``cache`` and ``cache_requests``, with ``circuit_breaker`` and ``dropped_keys`` for outages,
-   ``cache_eviction`` and ``cache_lock``.
+2. ``stores``: the clients that join at their first use. ``local_ports`` explains a taken port, and
+   ``atomic_guard`` refuses side effects in atomic functions. ``settings_url`` is for libraries.
+3. ``cache`` and ``cache_requests``, with ``cache_eviction`` and ``cache_lock``. ``cache_copies``
+   answers reads from ``local_copies``, if ``copy_conditions`` allows that.
 4. ``sessions``, whose database ``session_claim`` protects. ``broker``, ``results`` and ``channels``
-   point other libraries at the replica's proxy.
-5. ``jobs`` holds the declared schedules, ``job_modules`` finds misplaced ones, and ``startup`` is
-   the middleware that starts them.
+   point other libraries at the replica's proxy. ``celery_connection`` has Celery's rules for an
+   outage, and ``delivery`` keeps the tasks of a worker that dies.
+5. ``jobs`` holds the declared schedules, and ``job_modules`` finds misplaced ones. ``startup`` is
+   the middleware that starts them, at the moments that ``web_servers`` chooses.
 6. ``isolation`` gives tests their private cluster, and ``test_suite`` empties it.
-7. ``admin``: the page that shows the ``overview``.
+7. ``admin``: the page that shows the ``overview``, with the ``cluster_status``.
 """
 
 from multipaxos.django.cache import Cache
