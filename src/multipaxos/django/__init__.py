@@ -14,7 +14,8 @@ Reading order:
    answers reads from ``local_copies``, if ``copy_conditions`` allows that.
 4. ``sessions``, whose database ``session_claim`` protects. ``broker``, ``results`` and ``channels``
    point other libraries at the replica's proxy. ``celery_connection`` has Celery's rules for an
-   outage, and ``delivery`` keeps the tasks of a worker that dies.
+   outage. A worker's ``delivery`` moves each task into a list of its ``task_holder``, and
+   ``celery_worker`` sets Celery's defaults and counts the attempts.
 5. ``jobs`` holds the declared schedules, and ``job_modules`` finds misplaced ones. ``startup`` is
    the middleware that starts them, at the moments that ``web_servers`` chooses.
 6. ``isolation`` gives tests their private cluster, and ``test_suite`` empties it.
