@@ -7,7 +7,9 @@ from tests.live.test_join_guide import DJANGO_GUIDE
 
 pytestmark = pytest.mark.live
 
-(SETTINGS,) = (block.text for block in blocks_in(DJANGO_GUIDE) if block.kind == "python settings")
+SETTINGS, URL_SETTINGS = (
+    block.text for block in blocks_in(DJANGO_GUIDE) if block.kind == "python settings"
+)
 CHORD_TASKS = """
 import time
 

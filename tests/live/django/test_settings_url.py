@@ -1,12 +1,11 @@
 """``multipaxos.django.redis_url`` in the settings."""
 
 import pytest
+from tests.live.django.test_broker import URL_SETTINGS
 
 pytestmark = pytest.mark.live
 
-SETTINGS = (
-    "from multipaxos.django import redis_url\nURL = redis_url(database=2)\nSTATIC_ROOT = 'out'"
-)
+SETTINGS = URL_SETTINGS + "\nURL = RQ_QUEUES['default']['URL']\nSTATIC_ROOT = 'out'"
 USE = """
 import redis
 from django.conf import settings
@@ -31,7 +30,7 @@ def test_a_command_reaches_the_cluster_without_using_the_app(project):
 client.set("a", "through the proxy")
 from django.core import checks
 assert not checks.run_checks()
-print(open_database(2, 100).get("a"))
+print(open_database(1, 100).get("a"))
 """).finish()
 
     assert "through the proxy" in printed
