@@ -8,7 +8,12 @@ from typing import Any
 from multipaxos.client.atomic.attempt import is_in_atomic_function
 
 SQL_WRITE = re.compile(
-    r"(?:\s|/\*.*?\*/|--[^\n]*)*+(INSERT|UPDATE|DELETE)\b", re.IGNORECASE | re.DOTALL
+    r"""
+    (?: \s | /\*.*?\*/ | --[^\n]* )*+       # Spaces and comments.
+    (?: WITH\b .*? [()] \s* )?              # A write may follow a parenthesis of this clause.
+    ( INSERT | UPDATE | DELETE | MERGE | REPLACE (?!\s*\() ) \b
+    """,
+    re.IGNORECASE | re.DOTALL | re.VERBOSE,
 )
 
 

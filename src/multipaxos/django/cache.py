@@ -192,6 +192,7 @@ class Cache(BaseCache):
 
     @_ignorable
     def incr_version(self, key: str, delta: int = 1, version: int | None = None) -> int:
+        refuse_in_atomic("cache.incr_version")
         version = self.version if version is None else version
         names = self._name(key, version), self._name(key, version + delta)
         if call_if_exists("RENAME", *names) is None:  # This keeps the timeout.

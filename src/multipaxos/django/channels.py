@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 
 from channels.exceptions import ChannelFull
 from channels_redis.core import BoundedQueue, RedisChannelLayer
+from redis import RedisError
 from redis.asyncio import BlockingConnectionPool
 
 from multipaxos.django import options
@@ -29,6 +30,7 @@ DEFAULT_CAPACITY = 1000
 MESSAGES_PER_POP = 50
 CONNECTIONS_MAX = 100
 CONNECTION_WAIT_SECONDS = 30.0
+RETRY_SECONDS = 1.0
 WARNING_INTERVAL_SECONDS = 60.0
 RECIPIENTS = "__asgi_channel__"
 """The field of a stored message that names the consumers' channels."""
@@ -47,7 +49,8 @@ class _Drops:
     def record(self, count: int, reason: str) -> None:
         self._count += count
         if self._count and boot_seconds() >= self._next_warning_at:
-            log.warning("the channel layer has dropped %d messages: %s", self._count, reason)
+            message = "the channel layer drops messages (%d since its last warning): %s"
+            log.warning(message, self._count, reason)
             self._count = 0
             self._next_warning_at = boot_seconds() + WARNING_INTERVAL_SECONDS
 
@@ -93,11 +96,8 @@ class ChannelLayer(RedisChannelLayer):
     async def send(self, channel: str, message: Message) -> None:
         assert isinstance(message, dict), "message is not a dict"
         self.require_valid_channel_name(channel)
-        key = self._key(channel)
-        waiting_count = await self.connection(0).zcount(key, time.time() - self.expiry, inf)
-        if waiting_count >= self.get_capacity(channel):
+        if await self._store({self._key(channel): [channel]}, message):
             raise ChannelFull
-        await self._store({key: [channel]}, message)
 
     async def group_add(self, group: str, channel: str) -> None:
         self.require_valid_group_name(group)
@@ -117,30 +117,52 @@ class ChannelLayer(RedisChannelLayer):
         channels_by_key = defaultdict(list)
         for channel in map(bytes.decode, members):
             channels_by_key[self._key(channel)].append(channel)
-        await self._store(channels_by_key, message)
+        self._overflows.record(await self._store(channels_by_key, message), FULL)
 
-    async def _store(self, channels_by_key: Mapping[str, list[str]], message: Message) -> None:
-        """Add *message* to each key, and drop what has expired or exceeds the capacity."""
+    async def _store(self, channels_by_key: Mapping[str, list[str]], message: Message) -> int:
+        """Add *message* to each key that has room; return the number of keys that are full."""
         now = time.time()
+        expired_at = now - self.expiry
+        counts = self.connection(0).pipeline(transaction=False)
+        for key in channels_by_key:
+            counts.zcount(key, expired_at, inf)
+        keys_with_room = [
+            key
+            for key, count in zip(channels_by_key, await counts.execute(), strict=True)
+            if count < self.get_capacity(channels_by_key[key][0])
+        ]
         transaction = self.connection(0).pipeline()
-        for key, channels in channels_by_key.items():
-            transaction.zremrangebyscore(key, 0, now - self.expiry)
-            transaction.zadd(key, {self.serialize({**message, RECIPIENTS: channels}): now})
-            transaction.zremrangebyrank(key, self.get_capacity(channels[0]), -1)
+        for key in keys_with_room:
+            transaction.zremrangebyscore(key, 0, expired_at)
+            transaction.zadd(
+                key, {self.serialize({**message, RECIPIENTS: channels_by_key[key]}): now}
+            )
             transaction.expire(key, int(self.expiry))
-        results = await transaction.execute()
-        self._expiries.record(sum(results[0::4]), EXPIRED)
-        self._overflows.record(sum(results[2::4]), FULL)
+        expired_counts = (await transaction.execute())[::3]
+        self._expiries.record(sum(expired_counts), EXPIRED)
+        return len(channels_by_key) - len(keys_with_room)
 
     def _key(self, channel: str) -> str:
         return f"{self.prefix}{self.non_local_name(channel)}"
 
     # -- receiving ---------------------------------------------------------------------------------
 
+    async def receive(self, channel: str) -> Message:
+        try:
+            return await super().receive(channel)  # type: ignore[no-any-return]
+        except asyncio.CancelledError:
+            # The last consumer ends the pop, which would take the messages of another event loop.
+            if not self.receive_count and (
+                pops := [pop for pop in self._pops.values() if pop.cancel()]
+            ):
+                self._pops.clear()
+                await asyncio.wait(pops)
+            raise
+
     async def receive_single(self, channel: str) -> tuple[str | list[str], Message]:
         """Return the next message of a named channel or of this process, and its recipients."""
-        if "!" not in channel:  # Several workers share it, so none may take more than it needs.
-            return await super().receive_single(channel)  # type: ignore[no-any-return]
+        if "!" not in channel:
+            return await self._receive_named(channel)
         key = self._key(channel)
         while not self._popped[key]:
             # The caller may be cancelled, but the pop has messages for other consumers too.
@@ -148,13 +170,19 @@ class ChannelLayer(RedisChannelLayer):
         message = self.deserialize(self._popped[key].popleft())
         return message.pop(RECIPIENTS), message
 
+    async def _receive_named(self, channel: str) -> tuple[str | list[str], Message]:
+        """Take only one message, because workers share the channel. They outlive any outage."""
+        while True:
+            try:
+                return await super().receive_single(channel)  # type: ignore[no-any-return]
+            except RedisError as error:
+                log.warning("the channel %r cannot be read, and is tried again: %s", channel, error)
+            await asyncio.sleep(RETRY_SECONDS)
+
     def _running_pop(self, key: str) -> asyncio.Task[None]:
-        pop = self._pops.get(key)
-        if pop is None or pop.done() or pop.get_loop() is not asyncio.get_running_loop():
-            pop = self._pops[key] = asyncio.create_task(self._pop(key))
-            # If the last consumer has left, the closing of the connection is no error to be logged.
-            pop.add_done_callback(lambda pop: pop.cancelled() or pop.exception())
-        return pop
+        if key not in self._pops or self._pops[key].done():
+            self._pops[key] = asyncio.create_task(self._pop(key))
+        return self._pops[key]
 
     async def _pop(self, key: str) -> None:
         connection = self.connection(0)

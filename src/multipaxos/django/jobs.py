@@ -48,13 +48,13 @@ class _Declaration:
     job: Callable[[datetime, int], object]
     is_found_at_start: bool
     """Whether it was declared while Django was loading its apps, or we their schedules."""
-    is_started: bool = False
+    started_in_pid: int | None = None
     running_in_pid: int | None = None
     """The process that is running the job now. A flag would also be set in its forked children."""
 
     def start(self) -> None:
-        if not self.is_started:
-            self.is_started = True
+        if self.started_in_pid != os.getpid():
+            self.started_in_pid = os.getpid()
             self.recipe.start(self._run)
             atexit.register(self.recipe.stop)
 
@@ -176,7 +176,8 @@ def warn_of_running_jobs() -> None:
 
 def stop_all() -> None:
     """Stop all schedules at once, so that none begins a run while another's job is awaited."""
-    stops = [declaration.recipe.stop for declaration in _declarations.values()]
+    started = [each for each in _declarations.values() if each.started_in_pid == os.getpid()]
+    stops = [declaration.recipe.stop for declaration in started]
     threads = [Thread(target=stop, daemon=True) for stop in stops]
     for stop, thread in zip(stops, threads, strict=True):
         atexit.unregister(stop)

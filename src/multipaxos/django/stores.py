@@ -61,11 +61,11 @@ def join_now() -> JoinSettings:
 
 
 def _started_store() -> Store:
-    return _await_start(joined_store())
+    return await_start(joined_store())
 
 
 @cache
-def _await_start(joined: Store) -> Store:
+def await_start(joined: Store) -> Store:
     """Wait while this replica's server is starting, unless the cluster answers without it."""
     supervisor = supervisor_of(joined)
     sleep = gevent_safe_sleep_function()

@@ -22,12 +22,16 @@ for call in (
     lambda: Group.objects.update(name="new"),
     lambda: Group.objects.all().delete(),
     lambda: connection.cursor().execute("/* why */ -- and how\\n delete from auth_group"),
+    lambda: connection.cursor().execute("with a as (select 1) delete from auth_group"),
+    lambda: cache.incr_version("a"),
     lambda: send_ticket.delay("1A", "Ada"),
     transaction.atomic(lambda: send_ticket.delay_on_commit("1A", "Ada")),
 ):
     with raises(TypeError, "an atomic function runs several times"):
         run_atomically(call)
 
+read = "with a as (select (replace('a', 'b', 'c')), 1 updated) select * from a"
+run_atomically(lambda: connection.cursor().execute(read).fetchall())
 assert run_atomically(lambda: [group.name for group in Group.objects.all()]) == ["old"]
 assert open_database(13, 100).call("LLEN", "celery") == 0
 with transaction.atomic():

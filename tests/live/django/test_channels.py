@@ -43,7 +43,7 @@ assert await hear(receiver, a, 400) == await hear(receiver, b, 400) == [*range(4
 assert link() - before < 100
 """)  # fmt: skip
 
-    assert "dropped" not in printed
+    assert "drops" not in printed
 
 
 def test_a_cancelled_consumer_loses_no_message_of_another(project):
@@ -52,10 +52,12 @@ layer = ChannelLayer()
 stays = await member(layer)
 for number in range(30):
     leaves = asyncio.create_task(layer.receive(await layer.new_channel()))
+    await asyncio.sleep(0.001)
+    hears = asyncio.create_task(layer.receive(stays))
     await layer.group_send("room", say(number))
     await asyncio.sleep(number / 10_000)
     leaves.cancel()
-assert await hear(layer, stays, 30) == [*range(30)]
+    assert await hears == say(number)
 """)  # fmt: skip
 
 
@@ -89,7 +91,7 @@ def test_a_dropped_message_is_logged(project, steps, warning):
         project, f"layer = ChannelLayer(capacity=3)\nchannel = await member(layer)\n{steps}"
     )
 
-    assert f"the channel layer has dropped 1 messages: {warning}" in printed
+    assert f"the channel layer drops messages (1 since its last warning): {warning}" in printed
 
 
 def test_channels_redis_and_our_layer_hear_each_other_with_their_config(project):
@@ -125,4 +127,49 @@ await asyncio.sleep(0.5)
 signal_server(signal.SIGCONT)
 await calls
 assert open_database(13, 100).call("ZCARD", "asgi:group:room") == 151
+""")  # fmt: skip
+
+
+def test_each_of_many_sends_at_once_arrives_or_raises(project):
+    run(project, """
+layer = ChannelLayer(capacity=5)
+sends = [layer.send("jobs", say(number)) for number in range(20)]
+errors = await asyncio.gather(*sends, return_exceptions=True)
+sent = [number for number, error in enumerate(errors) if error is None]
+assert open_database(13, 100).call("ZCARD", "asgijobs") == len(sent) >= 5
+""")  # fmt: skip
+
+
+def test_a_loop_whose_consumers_have_left_takes_no_message_of_the_next_loop(project):
+    run(project, """
+layer = ChannelLayer()
+layer.brpop_timeout = 1000
+
+async def come_and_go():
+    consumers = [asyncio.create_task(layer.receive(await layer.new_channel())) for _ in "ab"]
+    await asyncio.sleep(0.5)
+    for consumer in consumers:
+        consumer.cancel()
+    await asyncio.wait(consumers)
+
+idle_loop = asyncio.new_event_loop()
+await asyncio.to_thread(idle_loop.run_until_complete, come_and_go())
+assert not asyncio.all_tasks(idle_loop)
+channel = await member(layer)
+await layer.send(channel, say(1))
+assert await hear(layer, channel, 1) == [1]
+""")  # fmt: skip
+
+
+def test_a_worker_outlives_a_broken_connection(project):
+    run(project, """
+import redis
+layer = ChannelLayer()
+worker = asyncio.create_task(layer.receive("jobs"))
+client = redis.from_url(broker_url(), socket_timeout=None)
+while not (blocked := [each for each in client.client_list() if each["cmd"] == "bzpopmin"]):
+    await asyncio.sleep(0.05)
+client.client_kill_filter(_id=blocked[0]["id"])
+await ChannelLayer().send("jobs", say(1))
+assert await worker == say(1)
 """)  # fmt: skip

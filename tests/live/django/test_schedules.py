@@ -46,6 +46,24 @@ import os
 def pid(due, token):
     print(f"runs in {os.getpid()}.")
 """
+WITH_UVICORN = """
+from hall.asgi import application
+import sys, uvicorn
+uvicorn.run(application, port=int(sys.argv[1]))
+"""
+WITH_GUNICORN = """
+from hall.wsgi import application
+from gunicorn.app.base import BaseApplication
+
+class Server(BaseApplication):
+    def load_config(self):
+        self.cfg.set("bind", "unix:web.socket")
+
+    def load(self):
+        return application
+
+Server().run()
+"""
 OTHER_MIDDLEWARE = """
 def as_function(get_response):
     return lambda request: get_response(request)
@@ -99,10 +117,12 @@ def test_runschedules_closes_connections_and_finishes_its_job_at_sigterm(project
         "gunicorn hall.wsgi --bind 127.0.0.1:8000",
         "gunicorn hall.wsgi --bind 127.0.0.1:8000 --preload",
         "uvicorn hall.asgi:application --port 8000",
+        "python with_uvicorn.py 8000",
     ],
 )
 def test_a_web_worker_that_exits_during_a_job_names_the_job_and_waits(project, command):
     project.append("hall/schedules.py", SLOW_JOB)
+    project.append("with_uvicorn.py", WITH_UVICORN)
     project.start("python manage.py migrate").finish()
     web = project.start(command, peers=project.peers)
     web.wait_for("was connected", times=2)
@@ -130,6 +150,23 @@ def test_with_preload_jobs_run_in_gunicorns_workers_also_after_a_reload(project,
     poll_until(lambda: len(pids()) > 1 or None)
 
     assert pids() <= set(re.findall(r"Booting worker with pid: (\d+)", web.printed))
+
+
+def test_a_program_that_becomes_gunicorns_master_leaves_the_jobs_to_its_workers(project):
+    project.append("hall/schedules.py", PID_JOB)
+    project.append("with_gunicorn.py", WITH_GUNICORN)
+    project.start("python manage.py migrate").finish()
+    web = project.start("python with_gunicorn.py", peers=project.peers)
+
+    def last_runs_are_the_workers():
+        pids = re.findall(r"runs in (\d+)\.", web.printed)[-20:]
+        return (len(pids) == 20 and str(web.process.pid) not in pids) or None
+
+    poll_until(last_runs_are_the_workers)
+    master_runs = web.printed.count(f"runs in {web.process.pid}.")
+    web.wait_for("runs in", times=web.printed.count("runs in") + 20)
+
+    assert web.printed.count(f"runs in {web.process.pid}.") == master_runs
 
 
 def test_a_job_that_only_the_views_import_is_named_by_the_check_and_the_log(project):

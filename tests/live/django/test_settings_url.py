@@ -55,3 +55,12 @@ def test_build_steps_start_nothing(project):
     project.start("python manage.py collectstatic --noinput", peers=project.peers).finish()
 
     assert not (project.machine.folder / ".multipaxos").exists()
+
+
+def test_only_djangos_own_command_test_gets_a_private_cluster(project):
+    project.configure(SETTINGS)
+    project.append("send.py", f"import hall.wsgi\n{USE}\nclient.set('a', 1)")
+
+    project.start("python send.py test", peers=project.peers).finish()
+
+    assert (project.machine.folder / ".multipaxos").exists()
