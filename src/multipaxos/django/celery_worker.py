@@ -5,6 +5,7 @@ Importing this module connects it to Celery's signals.
 """
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from typing import Any
@@ -12,7 +13,8 @@ from typing import Any
 from celery import VERSION, bootsteps, current_app, signals, states
 from celery.app.annotations import resolve_all as resolve_annotations
 from celery.app.trace import build_tracer
-from celery.exceptions import MaxRetriesExceededError
+from celery.exceptions import MaxRetriesExceededError, Terminated, WorkerLostError
+from celery.worker.state import active_requests
 from redis import Redis, RedisError
 
 from multipaxos.django.delivery import ATTEMPT_PROPERTY, Channel
@@ -140,6 +142,27 @@ def _note_request(request: Any, **_: Any) -> None:
     channel, tag = request.message.channel, request.message.delivery_tag
     if isinstance(channel, Channel) and channel.holder and channel.holds(tag):
         channel.holder.tasks[tag].request = request
+        _mend_endings(request, delete=lambda: channel.settle(tag, requeue=False))
+
+
+def _mend_endings(request: Any, delete: Callable[[], None]) -> None:
+    """Handle two endings that Celery mistakes, so that exactly the deaths are repeated."""
+    on_return, on_failure = request.on_success, request.on_failure
+
+    def on_return_or_delete(*arguments: Any, **keywords: Any) -> Any:
+        try:
+            return on_return(*arguments, **keywords)
+        except Exception:  # As after a task's MemoryError. Celery would never acknowledge it.
+            delete()
+            raise
+
+    def on_failure_or_death(failure: Any, *arguments: Any, **keywords: Any) -> Any:
+        # Once a process has survived a revocation, the pool reports its death as another one.
+        if issubclass(failure.type, Terminated) and request in active_requests:
+            failure.exception = WorkerLostError("the task's process has died")
+        return on_failure(failure, *arguments, **keywords)
+
+    request.on_success, request.on_failure = on_return_or_delete, on_failure_or_death
 
 
 signals.worker_init.connect(_prepare_worker)

@@ -11,8 +11,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty
 from secrets import token_hex
-from typing import Any
+from typing import Any, NoReturn
 
+from celery.exceptions import TaskRevokedError
 from kombu.transport import redis, virtual
 from kombu.utils.json import loads
 from redis import ConnectionError as RedisConnectionError
@@ -42,7 +43,7 @@ class _QoS(redis.QoS):
         if self.channel.holds(delivery_tag):
             self.channel.settle(delivery_tag, requeue=requeue)
             virtual.QoS.ack(self, delivery_tag)
-        else:
+        elif not self.channel.closed:  # Closing has returned the task to its queue.
             super().reject(delivery_tag, requeue)
 
     def restore_unacked(self, client: Any = None) -> None:
@@ -93,6 +94,10 @@ class Channel(redis.Channel):
             super().close()
         finally:
             kept = {tag: task for tag, task in holder.tasks.items() if self._will_settle(task)}
+            for tag, task in holder.tasks.items():
+                if task.request and tag not in kept:
+                    # Under gevent, the timer of a delayed task also fires while we wait below.
+                    task.request.execute_using_pool = _refuse_to_start
             _retry(lambda: holder.keep_only(kept), until=self._is_stopping)
             holder.is_taking = False
 
@@ -184,6 +189,10 @@ class Channel(redis.Channel):
         self.holder.tasks[tag] = task
         payload["properties"][ATTEMPT_PROPERTY] = self.holder.attempts_key(tag), token_hex(8)
         self.connection._deliver(payload, queue)  # noqa: SLF001 - as kombu's channel does
+
+
+def _refuse_to_start(*_: Any, **__: Any) -> NoReturn:
+    raise TaskRevokedError  # Celery skips such a task, and records nothing.
 
 
 def _retry(step: Callable[[], None], until: Callable[[], bool]) -> None:

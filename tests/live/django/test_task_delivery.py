@@ -59,6 +59,43 @@ def lose_a_reply(client, connection, command, **options):
 
 redis.Redis.parse_response = lose_a_reply
 """
+BREAK_AT_WILL = """
+import time
+from multipaxos.django.task_holder import Holder
+
+parse_response = redis.Redis.parse_response
+keep_only = Holder.keep_only
+
+def break_once(client, connection, command, **options):
+    reply = parse_response(client, connection, command, **options)
+    if command == "BLMOVE" and os.path.exists("break"):
+        os.remove("break")
+        raise redis.ConnectionError("broken")
+    return reply
+
+def fail_in_outage(holder, tasks):
+    if os.path.exists("outage"):
+        print("closing", file=sys.__stdout__)
+        raise redis.ConnectionError("out")
+    keep_only(holder, tasks)
+
+redis.Redis.parse_response = break_once
+Holder.keep_only = fail_in_outage
+"""
+ACK_WHEN_CLOSED = """
+from multipaxos.django.delivery import Channel
+
+close = Channel.close
+
+def close_and_acknowledge(channel):
+    tags = [*channel.holder.tasks] if channel.holder else []
+    close(channel)
+    for tag in tags:  # As if the task had ended just before it was cancelled.
+        channel.basic_ack(tag)
+        print("acknowledged late", file=sys.__stdout__)
+
+Channel.close = close_and_acknowledge
+"""
 SCRIPT = """
 from hall.tasks import *
 def is_drained():
@@ -293,7 +330,7 @@ wait_until(lambda: not broker().hexists("unacked_heartbeats", "unacked_by:dead:c
 """)
     project.touch("go")
     worker.finish()
-    project.send("late.delay('last').get(); wait_until(is_drained)")
+    project.send("late.delay('last').get()\nwait_until(is_drained)")
 
     assert project.runs() == ["long", "last"]
 
@@ -336,3 +373,60 @@ def test_a_projects_own_settings_win(machine, configuration, expected):
 
     worker.wait_for("acks late:")
     assert f"acks late: {expected}" in worker.printed
+
+
+def test_a_task_that_gets_due_in_an_outage_runs_once_under_gevent(project):
+    project.append("hall/tasks.py", BREAK_AT_WILL)
+    worker = project.start_worker("--pool gevent --loglevel INFO")
+    worker.wait_for("ready")
+    project.touch("outage")
+
+    project.send("""
+early.apply_async(["due"], countdown=3)
+wait_until(lambda: not is_drained() or "due" in open("runs").read())
+open("break", "w").close()
+time.sleep(4)
+""")
+    worker.wait_for("closing")
+    (project.machine.folder / "outage").unlink()
+
+    project.send("late.delay('last').get()\nwait_until(is_drained)")
+    assert project.runs().count("due") == 1
+
+
+def test_a_worker_that_cancels_its_tasks_at_a_broken_connection_goes_on(project):
+    project.append("hall/tasks.py", BREAK_AT_WILL)
+    project.append("hall/tasks.py", ACK_WHEN_CLOSED)
+    project.configure("CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS = True")
+    worker = project.start_worker()
+    project.send("late.delay('cancelled', until='go')")
+    project.wait_for_runs("cancelled")
+
+    project.touch("break")
+    worker.wait_for("acknowledged late")
+    project.touch("go")
+
+    project.wait_for_runs("cancelled", times=2)
+
+
+@pytest.mark.parametrize("pool, error", [("prefork", "MemoryError"), ("gevent", "SystemExit")])
+def test_a_task_whose_exception_celery_cannot_handle_is_not_repeated(project, pool, error):
+    project.append("hall/tasks.py", f"@app.task\ndef odd():\n    note('odd')\n    raise {error}")
+    project.start_worker(f"--pool {pool} --concurrency 1")
+    project.send("odd.delay()")
+    project.wait_for_runs("odd")
+
+    project.send("wait_until(is_drained); assert not broker().llen('celery')")
+
+
+def test_a_death_is_no_revocation_in_a_process_that_has_survived_one(project):
+    project.start_worker()
+
+    project.send("""
+revoked = late.delay("revoked", until="never")
+wait_until(lambda: "revoked" in open("runs").read())
+revoked.revoke(terminate=True, signal="SIGUSR1")
+crash.delay()
+""")
+
+    project.wait_for_runs("crash", times=3)
