@@ -60,11 +60,10 @@ def lose_a_reply(client, connection, command, **options):
 redis.Redis.parse_response = lose_a_reply
 """
 BREAK_AT_WILL = """
-import time
 from multipaxos.django.task_holder import Holder
 
 parse_response = redis.Redis.parse_response
-keep_only = Holder.keep_only
+keep_only, delete = Holder.keep_only, Holder.delete
 
 def break_once(client, connection, command, **options):
     reply = parse_response(client, connection, command, **options)
@@ -75,12 +74,19 @@ def break_once(client, connection, command, **options):
 
 def fail_in_outage(holder, tasks):
     if os.path.exists("outage"):
+        holder.is_closing = True
         print("closing", file=sys.__stdout__)
         raise redis.ConnectionError("out")
     keep_only(holder, tasks)
+    holder.is_closing = False
+
+def acknowledge_unless_closing(holder, tag):
+    if getattr(holder, "is_closing", False):
+        raise redis.ConnectionError("out")
+    delete(holder, tag)
 
 redis.Redis.parse_response = break_once
-Holder.keep_only = fail_in_outage
+Holder.keep_only, Holder.delete = fail_in_outage, acknowledge_unless_closing
 """
 ACK_WHEN_CLOSED = """
 from multipaxos.django.delivery import Channel
