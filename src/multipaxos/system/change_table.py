@@ -28,6 +28,7 @@ from multipaxos.system.files import atomic_file
 FILE_NAME = "changes.table"
 """The file that holds the table's path."""
 PATH_BYTES_MAX = 64
+MFD_CLOEXEC = 1
 COUNTERS = 2**16
 WANTED_MILLISECONDS = 10_000
 """For this long after a process has asked for it, the server keeps the table usable."""
@@ -45,8 +46,6 @@ def why_unsupported() -> str | None:
         return f"they need an x86-64 processor under Linux, and this is {platform.machine()}"
     if clock_name() != clock_name():
         return "they need Linux 5.6 or newer, which tells whether two processes share a clock"
-    if not hasattr(os, "memfd_create"):
-        return "they need os.memfd_create, which this build of Python lacks"
     return None
 
 
@@ -61,7 +60,7 @@ class ChangeTable:
     @classmethod
     def create(cls, directory: Path, databases: Iterable[int]) -> "ChangeTable":
         """Create a table, which is not usable yet, and name it in *directory*. Raises OSError."""
-        descriptor = os.memfd_create(_table_name(directory))
+        descriptor = _create_memory_file(_table_name(directory))
         try:
             # Without free memory, a later write to a new page would kill the process.
             os.posix_fallocate(descriptor, 0, _TABLE_BYTES)
@@ -124,6 +123,20 @@ class ChangeTable:
             return None
         generation = words[_GENERATION]
         return [(generation, words[_FIRST_COUNTER + crc32(key) % COUNTERS]) for key in keys]
+
+
+def _create_memory_file(name: str) -> int:
+    """Do as ``os.memfd_create``, which some builds of Python lack, such as conda-forge's."""
+    try:
+        import ctypes  # noqa: PLC0415 - only a server with local copies needs it
+
+        memfd_create = ctypes.CDLL(None, use_errno=True).memfd_create
+    except (ImportError, AttributeError) as error:
+        raise OSError(f"memfd_create cannot be called: {error}") from None
+    descriptor: int = memfd_create(os.fsencode(name), MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
 
 
 def _now() -> int:
