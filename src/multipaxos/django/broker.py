@@ -5,7 +5,7 @@ from typing import Any
 import redis
 from kombu.transport.redis import Transport as RedisTransport
 
-from multipaxos.django import celery_worker, delivery  # noqa: F401 - it prepares workers
+from multipaxos.django import celery_worker, delivery, options  # noqa: F401 - it prepares workers
 from multipaxos.django.atomic_guard import refuse_in_atomic
 from multipaxos.django.celery_connection import Connection, waits_in_tasks
 from multipaxos.django.stores import broker_url
@@ -45,3 +45,11 @@ class Transport(RedisTransport):
     def as_uri(self, _uri: str, include_password: bool = False, *_: object) -> str:  # noqa: FBT001, FBT002
         # A caller that wants the password, as Flower does, is going to connect by itself.
         return broker_url() if include_password else "multipaxos"
+
+    def establish_connection(self) -> Any:
+        # kombu names the channels of its broadcasts, such as revocations, after this database.
+        self.client.virtual_host = str(options.databases()["broker"])
+        # The user and the TLS of an earlier Redis do not apply to the proxy.
+        self.client.userid = None
+        self.client.ssl = False
+        return super().establish_connection()

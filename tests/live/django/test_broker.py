@@ -139,3 +139,21 @@ assert chord([square.s(1), square.s(3)])(total.s()).get() == 10
     ).finish()
 
     assert "set MULTIPAXOS_PEERS" in project.run_failing("celery --app hall.tasks worker")
+
+
+@pytest.mark.parametrize(
+    "leftover", ["", "CELERY_BROKER_USE_SSL = {'ssl_cert_reqs': 'none'}; CELERY_BROKER_USER = 'a'"]
+)
+def test_broadcasts_use_the_channels_of_0_14_whatever_an_earlier_redis_needed(project, leftover):
+    project.configure(leftover)
+
+    project.run_script("""
+import redis
+from hall.tasks import app
+from multipaxos.django.stores import broker_url
+subscriber = redis.from_url(broker_url(), socket_timeout=None).pubsub()
+subscriber.psubscribe("*pidbox*")
+subscriber.get_message(timeout=None)
+app.control.revoke("id")
+assert subscriber.get_message(timeout=None)["channel"] == b"/13.celery.pidbox"
+""")
