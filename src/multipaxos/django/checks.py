@@ -25,9 +25,20 @@ SETTINGS = (
 def check_settings(**_: object) -> list[checks.CheckMessage]:
     """Return what is wrong with the settings. A test runner calls this before its first test."""
     isolation.refuse_tests_on_real_data()
+    _import_views()
     errors = [checks.Error(text, id=f"multipaxos.{code}") for code, text in _errors()]
     warnings = [*_project_warnings(), *_part_warnings(), *_job_warnings()]
     return errors + [checks.Warning(text, id=f"multipaxos.{code}") for code, text in warnings]
+
+
+def _import_views() -> None:
+    """
+    Import the views, or wait until runserver's reloader has imported them in its own thread.
+
+    The checks look at the modules that the views import, and must not find one half loaded.
+    """
+    if getattr(settings, "ROOT_URLCONF", None):
+        _ = get_resolver().urlconf_module
 
 
 def _errors() -> Iterator[tuple[str, str]]:
@@ -130,9 +141,6 @@ def _part_warnings() -> Iterator[tuple[str, str]]:
 
 
 def _job_warnings() -> Iterator[tuple[str, str]]:
-    if getattr(settings, "ROOT_URLCONF", None):
-        # Django's checks import the views too, but in no fixed order with ours.
-        _ = get_resolver().urlconf_module
     yield from (("W009", warning) for warning in jobs.misplaced_job_warnings())
 
 

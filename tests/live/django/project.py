@@ -1,5 +1,8 @@
 """Runs programs in the project of the Django guide."""
 
+from contextlib import suppress
+from subprocess import TimeoutExpired
+
 from tests.live.join_harness import WAIT_SECONDS_MAX, Program
 from tests.live.test_join_guide import GuideProject
 
@@ -58,5 +61,7 @@ class DjangoProject(GuideProject):
 
     def run_failing(self, command: str, **variables: str) -> str:
         program = self.start(command, **variables)
-        assert program.process.wait(WAIT_SECONDS_MAX) != 0, program.printed
+        with suppress(TimeoutExpired):
+            program.process.wait(WAIT_SECONDS_MAX)
+        assert program.process.returncode not in (None, 0), program.printed
         return program.printed

@@ -3,7 +3,7 @@
 import socket
 
 import pytest
-from tests.live.join_harness import SECRET, http_post, poll_until
+from tests.live.join_harness import SECRET, WAIT_SECONDS_MAX, http_post, poll_until
 
 pytestmark = pytest.mark.live
 
@@ -149,13 +149,36 @@ def test_runserver_without_the_variables_says_only_what_to_set(project, option):
     assert "Traceback" not in printed
 
 
+def test_the_checks_wait_for_the_views_that_the_reloader_is_importing(project):
+    """The reloader's thread imports them meanwhile, and may be halfway through Celery."""
+    urls = project.machine.folder / "hall/urls.py"
+    halfway = """
+import __main__, sys, types
+sys.modules["celery"] = types.ModuleType("celery")
+__main__.is_halfway.set()
+__main__.is_checked.wait(1)
+del sys.modules["celery"]
+"""
+    urls.write_text(halfway + urls.read_text())
+
+    project.start_script("""
+import threading
+from multipaxos.django.checks import check_settings
+is_halfway, is_checked = threading.Event(), threading.Event()
+threading.Thread(target=__import__, args=["hall.urls"]).start()
+is_halfway.wait()
+assert check_settings() == []
+is_checked.set()
+""").finish()
+
+
 def test_a_second_project_on_the_same_port_fails_with_the_port_and_its_directory(project):
     port = project.peers.partition(":")[2]
 
     with socket.create_server(("127.0.0.1", int(port))):
         command = project.start_script("cache.set('a', 1)")
         printed = project.run_failing("python manage.py runserver 8000", peers=project.peers)
-        assert command.process.wait() != 0
+        assert command.process.wait(WAIT_SECONDS_MAX) != 0
 
     for output in (printed, command.printed):
         assert f"port {port} is in use" in output
