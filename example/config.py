@@ -6,8 +6,8 @@ from pathlib import Path
 
 if missing := [name for name in ("composable_paxos", "msgspec", "twisted") if not find_spec(name)]:
     raise SystemExit(
-        f"This Python lacks {', '.join(missing)}. In a checkout, activate the .venv in the folder "
-        "above, or run 'python -m pip install ..' here. README.md has the details."
+        f"This Python lacks {', '.join(missing)}. In a checkout, activate its .venv, or run "
+        "'python -m pip install .' in its root. The example's README.md has the details."
     )
 
 try:

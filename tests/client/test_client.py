@@ -82,8 +82,8 @@ def _failing_connect(error: Exception) -> Callable[..., socket.socket]:
 def test_value_is_sent_under_a_request_id_and_chosen() -> None:
     chosen = (b"*2\r\n:5\r\n$4\r\ntrue\r\n", b"*2\r\n:6\r\n$4\r\ntrue\r\n")
     with scripted_client(HANDSHAKE_REPLIES, *chosen) as (client, requests):
-        assert client.propose("hé") == Chosen(link=5, result=True)
-        assert client.propose("next") == Chosen(link=6, result=True)
+        assert client.execute("SET", "hé") == Chosen(link=5, result=True)
+        assert client.execute("SET", "next") == Chosen(link=6, result=True)
 
     assert requests[0] == HELLO_REQUEST + CODES_REQUEST
     assert requests[1] == (
@@ -91,6 +91,18 @@ def test_value_is_sent_under_a_request_id_and_chosen() -> None:
         b"$3\r\nSET\r\n$3\r\nh\xc3\xa9\r\n"
     )
     assert b"$1\r\n2\r\n$1\r\n6\r\n" in requests[2]
+
+
+@pytest.mark.parametrize(("kind", "key"), [(b"register", b"$0\r\n\r\n"), (b"my_value", b"")])
+def test_propose_names_the_key_only_to_the_built_in_register(kind: bytes, key: bytes) -> None:
+    status = b'$21\r\n{"state": "%b"}\r\n' % kind
+    chosen = b"*2\r\n:5\r\n$4\r\ntrue\r\n"
+    with scripted_client(HANDSHAKE_REPLIES, status, chosen, chosen) as (client, requests):
+        client.propose("x")
+        client.propose("y")
+
+    assert requests[2].endswith(b"SET\r\n%b$1\r\nx\r\n" % key)
+    assert requests[3].endswith(b"SET\r\n%b$1\r\ny\r\n" % key)
 
 
 def test_request_can_be_repeated() -> None:
@@ -129,7 +141,7 @@ def test_read_gives_the_value_and_its_link(reply: bytes, result: str | None) -> 
 
 def test_refusal_has_its_reason() -> None:
     with scripted_client(HANDSHAKE_REPLIES, b"-REFUSED the queue is full\r\n") as (client, _):
-        assert client.propose("x") == Refused(reason="the queue is full")
+        assert client.execute("SET", "x") == Refused(reason="the queue is full")
 
 
 def test_malformed_command_is_refused() -> None:
@@ -139,17 +151,19 @@ def test_malformed_command_is_refused() -> None:
 
 def test_an_unknown_reply_gives_an_unknown_outcome() -> None:
     with scripted_client(HANDSHAKE_REPLIES, b"-UNKNOWN too long ago\r\n") as (client, _):
-        assert client.propose("x") == Unknown(reason="too long ago")
+        assert client.execute("SET", "x") == Unknown(reason="too long ago")
 
 
 def test_no_answer_in_time_is_unknown() -> None:
     with client_hanging_after(HANDSHAKE_REPLIES) as client:
-        assert client.propose("x", timeout_seconds=0.05) == Unknown(reason="no answer in time")
+        assert client.execute("SET", "x", timeout_seconds=0.05) == Unknown(
+            reason="no answer in time"
+        )
 
 
 def test_connection_that_ends_leaves_the_outcome_unknown() -> None:
     with scripted_client(HANDSHAKE_REPLIES, b"") as (client, _):
-        outcome = client.propose("x", timeout_seconds=10)
+        outcome = client.execute("SET", "x", timeout_seconds=10)
 
     assert isinstance(outcome, Unknown)
 
@@ -165,10 +179,10 @@ def test_late_reply_is_not_taken_for_the_next() -> None:
         second_server_socket,
         Client([SERVER], connect=lambda *_: connections.pop(0)) as client,
     ):
-        client.propose("first", timeout_seconds=0.05)
+        client.execute("SET", "first", timeout_seconds=0.05)
         second_server_socket.sendall(b"*2\r\n:9\r\n$4\r\ntrue\r\n")
 
-        outcome = client.propose("second", timeout_seconds=10)
+        outcome = client.execute("SET", "second", timeout_seconds=10)
 
     assert outcome == Chosen(link=9, result=True)
 
@@ -177,7 +191,7 @@ def test_the_reply_to_an_unawaited_request_is_discarded() -> None:
     client_socket, server_socket = socket.socketpair()
     second_client_socket, second_server_socket = socket.socketpair()
     connections = [client_socket, second_client_socket]
-    server_socket.sendall(HANDSHAKE_REPLIES + b"*2\r\n:8\r\n$4\r\ntrue\r\n")
+    server_socket.sendall(HANDSHAKE_REPLIES + b"$2\r\n{}\r\n*2\r\n:8\r\n$4\r\ntrue\r\n")
     second_server_socket.sendall(HANDSHAKE_REPLIES + b"*2\r\n:9\r\n$4\r\ntrue\r\n")
     with (
         server_socket,
@@ -186,7 +200,7 @@ def test_the_reply_to_an_unawaited_request_is_discarded() -> None:
     ):
         client.propose_without_waiting("first")
 
-        assert client.propose("second") == Chosen(link=9, result=True)
+        assert client.execute("SET", "second") == Chosen(link=9, result=True)
 
 
 def test_server_that_closed_an_idle_connection_is_connected_again() -> None:
@@ -207,7 +221,7 @@ def test_refused_connection_means_that_nothing_was_sent() -> None:
     client = Client([("a", 1), ("b", 2)], connect=connect)
 
     with pytest.raises(NotReachableError, match="a:1: Connection refused; b:2: Connection refused"):
-        client.propose("x")
+        client.execute("SET", "x")
 
 
 def test_a_server_that_hangs_in_the_handshake_gets_no_request() -> None:
@@ -215,7 +229,7 @@ def test_a_server_that_hangs_in_the_handshake_gets_no_request() -> None:
         client_hanging_after() as client,
         pytest.raises(NotReachableError, match="no answer in time"),
     ):
-        client.propose("x", timeout_seconds=0.05)
+        client.execute("SET", "x", timeout_seconds=0.05)
 
 
 def test_an_invalid_client_id_is_refused_at_once() -> None:
@@ -225,7 +239,7 @@ def test_an_invalid_client_id_is_refused_at_once() -> None:
 
 def test_a_client_without_servers_raises() -> None:
     with pytest.raises(NotReachableError, match="there is no server to ask"):
-        Client([]).propose("x")
+        Client([]).execute("SET", "x")
 
 
 def test_next_server_is_tried() -> None:
@@ -238,7 +252,7 @@ def test_next_server_is_tried() -> None:
 
     server_socket.sendall(HANDSHAKE_REPLIES + b"*2\r\n:1\r\n$4\r\ntrue\r\n")
     with server_socket, Client([("dead", 1), ("alive", 2)], connect=connect) as client:
-        assert client.propose("x") == Chosen(link=1, result=True)
+        assert client.execute("SET", "x") == Chosen(link=1, result=True)
 
 
 @pytest.mark.parametrize(
@@ -255,7 +269,7 @@ def test_next_server_is_tried() -> None:
 )
 def test_an_unexpected_reply_is_a_protocol_error(reply: bytes) -> None:
     with scripted_client(HANDSHAKE_REPLIES, reply) as (client, _), pytest.raises(ProtocolError):
-        client.propose("x")
+        client.execute("SET", "x")
 
 
 def test_an_unsendable_value_is_refused_at_once() -> None:
@@ -304,8 +318,8 @@ def test_the_handshake_names_the_expected_server() -> None:
     replies = (HANDSHAKE_REPLIES, b"*2\r\n:5\r\n$4\r\ntrue\r\n", b"*2\r\n:6\r\n$4\r\ntrue\r\n")
     identities = {SERVER: Identity("main", "A")}
     with scripted_client(*replies, identities=identities) as (client, requests):
-        client.propose("first")
-        client.propose("second")
+        client.execute("SET", "first")
+        client.execute("SET", "second")
 
     assert requests[0] == b"*4" + HELLO_REQUEST[2:] + b"$4\r\nmain\r\n$1\r\nA\r\n" + CODES_REQUEST
     assert not any(b"HELLO" in request for request in requests[1:])
@@ -378,7 +392,7 @@ def test_a_client_whose_session_was_evicted_resends_under_a_new_id() -> None:
     evicted_reply = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
     chosen = b"*2\r\n:9\r\n$4\r\ntrue\r\n"
     with scripted_client(HANDSHAKE_REPLIES, evicted_reply, b":9\r\n", chosen) as (client, requests):
-        assert client.propose("x") == Chosen(link=9, result=True)
+        assert client.execute("SET", "x") == Chosen(link=9, result=True)
         assert client.sequence == 2
 
     assert requests[2] == HELLO_REQUEST
@@ -429,7 +443,7 @@ def test_a_recovery_that_must_wait_has_a_code(replies: list[bytes]) -> None:
 def test_a_lack_of_memory_has_a_code(error: bytes) -> None:
     """The process that replicates a Valkey server through the cluster relies on this code."""
     with scripted_client(HANDSHAKE_REPLIES, error) as (client, _):
-        assert client.propose("x").code == "NO_MEMORY"
+        assert client.execute("SET", "x").code == "NO_MEMORY"
 
 
 def test_a_host_name_does_not_make_a_connection_error_look_like_a_tls_error() -> None:

@@ -123,8 +123,8 @@ def test_a_larger_value_is_refused_before_it_is_proposed(text: str) -> None:
     too_large = fits + text.encode()
 
     config = CommandConfig(machine=Register(), value_bytes_max=LARGEST_VALUE_BYTES)
-    accepted = interpret([b"SET", fits], client_state=ConnectionState(), config=config)
-    refused = interpret([b"SET", too_large], client_state=ConnectionState(), config=config)
+    accepted = interpret([b"SET", b"", fits], client_state=ConnectionState(), config=config)
+    refused = interpret([b"SET", b"", too_large], client_state=ConnectionState(), config=config)
 
     assert isinstance(accepted, Propose)
     assert isinstance(refused, bytes)

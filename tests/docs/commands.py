@@ -25,9 +25,6 @@ SUBCOMMANDS = {
 }
 """All commands of ``multipaxos``, by name."""
 
-WRAPPER_SCRIPTS = {"server.py": "server", "client.py": "client"}
-"""Scripts in the repository's root, and the subcommand that each runs."""
-
 KILL = re.compile(r"kill -(?P<signal>9|INT) (?P<process>\d+)( +#.*)?")
 """Matches a command that stops a server by its process id."""
 
@@ -71,9 +68,6 @@ def multipaxos_arguments(command: str) -> list[str] | None:
             *arguments,
         ]:
             return arguments
-        case ["python", str(wrapper), *arguments] if wrapper in WRAPPER_SCRIPTS:
-            assert (ROOT / wrapper).exists()
-            return [WRAPPER_SCRIPTS[wrapper], *arguments]
         case _:
             return None
 

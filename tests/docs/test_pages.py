@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from tests.docs.commands import SUBCOMMANDS, WRAPPER_SCRIPTS, assert_valid_command_line
+from tests.docs.commands import SUBCOMMANDS, assert_valid_command_line
 from tests.docs.documents import LOCAL_LAB_URL, ROOT, documents, prose_lines, read
 
 from composable_paxos import LOWEST
@@ -22,7 +22,6 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 
 STRATEGIES_PAGE = "docs/own-strategy.md"
-WRAPPER_COMMANDS = [["python", wrapper] for wrapper in WRAPPER_SCRIPTS]
 
 
 def code_spans(text: str) -> list[str]:
@@ -145,7 +144,7 @@ def test_commands_in_the_prose_are_valid(document: str) -> None:
         for span in code_spans(line):
             code = span.removeprefix(".venv/bin/").partition(" | ")[0]
             arguments = code.split()
-            if arguments[:1] != ["multipaxos"] and arguments[:2] not in WRAPPER_COMMANDS:
+            if arguments[:1] != ["multipaxos"]:
                 continue
             has_placeholders = re.search(r"\[|\.\.\.|\b(COMMAND|NAME|N)\b", code)
             if len(arguments) == 2 and arguments[0] == "multipaxos":

@@ -41,9 +41,9 @@ def _wait_for_master(cluster: LiveCluster) -> str:
 def test_register_is_set_read_and_compared(tmp_path: Path) -> None:
     with running_quiet_cluster(tmp_path, "register") as cluster, _connect(cluster) as store:
         assert store.get() is None
-        assert store.compare_and_set(None, "first")
-        assert not store.compare_and_set(None, "second")
-        assert store.set("hé")
+        assert store.compare_and_set("", None, "first")
+        assert not store.compare_and_set("", None, "second")
+        assert store.set("", "hé")
         outcome = store.execute("GET")
         stale = store.stale_get()
 
@@ -123,7 +123,7 @@ def test_a_failover_applies_each_coalesced_call_once(
 
 def test_watch_sees_each_value_once_through_a_failover(tmp_path: Path) -> None:
     with running_quiet_cluster(tmp_path, "register") as cluster, _connect(cluster) as store:
-        store.set("before")
+        store.set("", "before")
         changes = store.watch()
         seen: list[str | None] = []
         halfway = threading.Event()
@@ -140,12 +140,12 @@ def test_watch_sees_each_value_once_through_a_failover(tmp_path: Path) -> None:
         thread = threading.Thread(target=collect_changes)
         thread.start()
         for number in range(10):
-            store.set(str(number))
+            store.set("", str(number))
         assert halfway.wait(WAIT_SECONDS_MAX)
         # The first server in the list is the one that is watched.
         cluster.kill("A")
         for number in range(10, 20):
-            store.set(str(number))
+            store.set("", str(number))
         thread.join(WAIT_SECONDS_MAX)
         changes.close()
 

@@ -27,7 +27,7 @@ def test_disk_probes_keep_the_state_and_do_not_trigger_rollback_detection(
     async def main() -> None:
         a, *_ = stores = make_servers(tmp_path, storage=storage, master=False)
         async with running_servers(*stores):
-            await a.set("kept")  # Without a key, this sets the single default value.
+            await a.set("", "kept")
             old_server = a.server
             assert old_server is not None
             saves = old_server.storage.saves

@@ -83,12 +83,12 @@ def test_three_servers_in_one_program_agree(tmp_path: Path) -> None:
     async def main() -> None:
         a, b, c = stores = make_servers(tmp_path)
         async with running_servers(*stores):
-            assert await a.set("hello")
+            assert await a.set("", "hello")
             assert await b.get() == "hello"
-            assert await c.compare_and_set("hello", "bye")
-            assert not await a.compare_and_set("hello", "again")
+            assert await c.compare_and_set("", "hello", "bye")
+            assert not await a.compare_and_set("", "hello", "again")
             assert (await a.stale_get()).server == "A"
-            results = await asyncio.gather(*(v.set(str(n)) for n in range(20) for v in stores))
+            results = await asyncio.gather(*(v.set("", str(n)) for n in range(20) for v in stores))
             assert results == [True] * 60
         assert not a.is_running
 
@@ -105,7 +105,7 @@ def test_servers_in_a_program_may_have_other_strategies(tmp_path: Path) -> None:
         }
         a, b, c = stores = make_servers(tmp_path, master=False, **strategy_options)
         async with running_servers(*stores):
-            assert await a.set("hello")
+            assert await a.set("", "hello")
             assert b.server is not None
             assert b.server.replica.leader() == "C"
             assert "replay" not in b.options.strategies
@@ -118,8 +118,8 @@ def test_requests_of_one_event_loop_iteration_are_batched_into_one_link(tmp_path
     async def main() -> None:
         (store,) = make_servers(tmp_path, "A")
         async with running_servers(store):
-            await store.set("alone")
-            await asyncio.gather(*(store.set(str(n)) for n in range(SUBMIT_BATCH_MAX + 9)))
+            await store.set("", "alone")
+            await asyncio.gather(*(store.set("", str(n)) for n in range(SUBMIT_BATCH_MAX + 9)))
             assert store.server is not None
             links = json.loads(store.server.history(100))
         counts = [len(link["holds"]["updates"]) for link in links if "updates" in link["holds"]]
@@ -139,7 +139,7 @@ def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
         halted: list[str] = []
         stores = make_servers(tmp_path, on_halt=halted.append)
         async with running_servers(*stores):
-            await stores[0].set("first")
+            await stores[0].set("", "first")
             answers = 0
 
             def submit(server: Server, caller: int, number: int) -> None:
@@ -151,7 +151,7 @@ def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
                         submit(server, caller, number + 1)
 
                 request_id = RequestID(f"caller-{server.uid}-{caller}", number)
-                server.requests.submit(request_id, ("SET", str(number)), submit_next)
+                server.requests.submit(request_id, ("SET", "", str(number)), submit_next)
 
             for store in stores:
                 assert store.server is not None
@@ -246,7 +246,7 @@ def test_a_listener_that_fails_stops_nothing(tmp_path: Path) -> None:
         (store,) = make_servers(tmp_path, "A", on_change=listen)
         async with running_servers(store):
             for number in range(4):
-                await store.set(str(number))
+                await store.set("", str(number))
             await poll_until(lambda: len(seen) == 4)
         assert seen == ["0", "1", "2", "3"]
 
@@ -266,10 +266,10 @@ def test_clients_from_outside_are_served_too(tmp_path: Path) -> None:
         stores = make_servers(tmp_path)
         address = str(stores[1].options.config.server("B").client)
         async with running_servers(*stores):
-            await stores[0].set("hello")
+            await stores[0].set("", "hello")
             async with connect_async(address, timeout_seconds=WAIT_SECONDS_MAX) as client:
                 assert await client.get() == "hello"
-                await client.set("from outside")
+                await client.set("", "from outside")
             assert await stores[2].get() == "from outside"
 
     run_async(main())
@@ -291,14 +291,14 @@ def test_without_a_majority_the_outcome_is_unknown(tmp_path: Path) -> None:
     async def main() -> None:
         a, b, c = stores = make_servers(tmp_path, timeout_seconds=WAIT_SECONDS_MAX)
         async with running_servers(*stores):
-            await a.set("x")
+            await a.set("", "x")
             await b.stop()
             await c.stop()
             a.timeout_seconds = 0.3
             with pytest.raises(UnknownOutcomeError, match=r"no answer within 0\.3 seconds"):
-                await a.set("y")
+                await a.set("", "y")
             a.timeout_seconds = WAIT_SECONDS_MAX
-            waiting = asyncio.ensure_future(a.set("z"))
+            waiting = asyncio.ensure_future(a.set("", "z"))
             await asyncio.sleep(0)
             await a.stop()
             with pytest.raises(UnknownOutcomeError, match="the server stopped before the answer"):
@@ -317,7 +317,7 @@ def test_a_disk_that_fails_stops_the_server_and_tells_the_program(tmp_path: Path
         halt_reasons: list[str] = []
         (store,) = make_servers(tmp_path, "A", on_halt=halt_reasons.append)
         async with running_servers(store):
-            await store.set("x")
+            await store.set("", "x")
             assert store.server is not None
             storage: Any = store.server.driver.storage
 
@@ -327,10 +327,10 @@ def test_a_disk_that_fails_stops_the_server_and_tells_the_program(tmp_path: Path
             storage.save = fail
             watch = store.watch("k")
             with pytest.raises(UnknownOutcomeError, match="the disk is full"):
-                await store.set("y")
+                await store.set("", "y")
             await poll_until(lambda: halt_reasons == ["the disk is full"])
             with pytest.raises(NotRunningError, match="the disk is full"):
-                await store.set("z")
+                await store.set("", "z")
             assert [change async for change in watch] == []
 
     run_async(main())
@@ -349,9 +349,9 @@ def test_a_client_whose_session_was_evicted_can_keep_writing(tmp_path: Path) -> 
         )
         async with running_servers(embedded), connect_async(address) as store:
             for number in range(10):
-                assert await store.set(f"mine {number}")
+                assert await store.set("", f"mine {number}")
                 # Concurrent writes use separate sessions, which evict the client's session.
-                await asyncio.gather(*(embedded.set("theirs") for _ in range(6)))
+                await asyncio.gather(*(embedded.set("", "theirs") for _ in range(6)))
 
             assert embedded.server is not None
             has_evicted_sessions = embedded.server.replica.snapshot.forgotten_before > 0
@@ -368,7 +368,7 @@ def test_an_unstorable_value_is_refused_before_it_is_proposed(tmp_path: Path) ->
         async with running_servers(store):
             for text, reason in (("\ud800", "lone surrogates"), (TOO_LARGE, "too large")):
                 with pytest.raises(RefusedError, match=reason):
-                    await store.set(text)
+                    await store.set("", text)
             with pytest.raises(CommandError, match="there is no command"):
                 await store.call()
             with pytest.raises(CommandError, match="unknown command"):
@@ -491,7 +491,7 @@ def test_a_bug_stops_the_server_and_is_reported(
             assert store.server is not None
             monkeypatch.setattr(store.server.driver.replica, "take_outbox", lambda: 1 / 0)
             with pytest.raises(UnknownOutcomeError, match="there is a bug in the program"):
-                await store.set("x")
+                await store.set("", "x")
             await poll_until(lambda: bool(halt_reasons))
             with pytest.raises(NotRunningError, match="there is a bug in the program"):
                 await store.get()
@@ -531,7 +531,7 @@ def test_loops_that_are_closed_leave_no_descriptors(tmp_path: Path) -> None:
     async def main() -> None:
         (store,) = make_servers(tmp_path, "A")
         async with running_servers(store):
-            await store.set("x")
+            await store.set("", "x")
 
     run_async(main())
     before = len(list(Path("/proc/self/fd").iterdir()))

@@ -10,6 +10,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Iterator
@@ -133,6 +134,21 @@ def example(tmp_path: Path) -> Iterator[ExampleCopy]:
     example = ExampleCopy(tmp_path / "my paxos")
     yield example
     example.kill("".join(example.servers))
+
+
+def test_the_scripts_in_the_root_run_the_example(tmp_path: Path) -> None:
+    example = ExampleCopy(tmp_path / "example")
+    for name in ("server.py", "client.py"):
+        shutil.copy(Path(__file__).parents[2] / name, tmp_path)
+    example.program = ["../server.py"]
+    try:
+        example.start("AB", "--master")
+
+        assert example.run("../client.py", example.master(), "hello")[0] == 0
+
+        example.wait_for_output("AB", "= 'hello'")
+    finally:
+        example.kill("".join(example.servers))
 
 
 def swap_a_and_b(line: str) -> str:

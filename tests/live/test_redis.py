@@ -137,11 +137,13 @@ def encode_request(*arguments: bytes) -> bytes:
 
 @needs_redis_tools
 def test_redis_cli_works_with_a_register(register_cluster: LiveCluster) -> None:
-    assert redis_cli(register_cluster, "SET", "hello world", uid="A") == "OK"
+    assert redis_cli(register_cluster, "SET", "", "hello world", uid="A") == "OK"
     assert {redis_cli(register_cluster, "GET", uid=uid) for uid in UIDS} == {"hello world"}
     assert redis_cli(register_cluster, "-3", "GET", uid="B") == "hello world"
-    assert redis_cli(register_cluster, "CAS", "hello world", "bye", uid="C") == "OK"
-    assert redis_cli(register_cluster, "--no-raw", "CAS", "hello world", "no", uid="B") == "(nil)"
+    assert redis_cli(register_cluster, "CAS", "", "hello world", "bye", uid="C") == "OK"
+    assert (
+        redis_cli(register_cluster, "--no-raw", "CAS", "", "hello world", "no", uid="B") == "(nil)"
+    )
     assert redis_cli(register_cluster, "SET", "greeting", "hi") == "OK"
     assert redis_cli(register_cluster, "GET", "greeting", uid="B") == "hi"
     assert redis_cli(register_cluster, "GET", uid="C") == "bye"
@@ -420,7 +422,7 @@ def test_more_than_a_thousand_connections_are_served(register_cluster: LiveClust
             stack.enter_context(open_socket(register_cluster, "A")) for _ in range(connection_count)
         ]
         for connection in connections:
-            connection.sendall(encode_request(b"SET", b"x"))
+            connection.sendall(encode_request(b"SET", b"", b"x"))
         assert all(connection.recv(100) == b"+OK\r\n" for connection in connections)
     assert wait_until(lambda: count_other_clients(register_cluster) == 0, seconds=WAIT_SECONDS_MAX)
 
@@ -454,7 +456,9 @@ def test_a_client_that_does_not_read_does_not_block_others(dictionary_cluster: L
 def test_a_protocol_error_closes_its_connection_only(register_cluster: LiveCluster) -> None:
     with open_socket(register_cluster, "A") as broken, redis_client(register_cluster, "A") as other:
         assert other.ping()
-        broken.sendall(encode_request(b"PING") + b"*1\r\n:1\r\n" + encode_request(b"SET", b"lost"))
+        broken.sendall(
+            encode_request(b"PING") + b"*1\r\n:1\r\n" + encode_request(b"SET", b"", b"lost")
+        )
 
         assert read_until_closed(broken) == (
             b"+PONG\r\n-ERR Protocol error: expected '$', got ':'\r\n"

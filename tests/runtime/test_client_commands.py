@@ -140,7 +140,7 @@ def test_append_is_proposed_with_its_size_limit(name: str) -> None:
             b"-ERR unknown command '\\xff  +OK', with args beginning with: \r\n",
         ),
         (
-            ["SET", "x" * 101],
+            ["SET", "", "x" * 101],
             (
                 b"-REFUSED the value is too large: it has 101 bytes, and 100 is the most: "
                 b"raise limits.value_bytes_max\r\n"
@@ -163,7 +163,7 @@ def test_append_is_proposed_with_its_size_limit(name: str) -> None:
             b"-ERR wrong number of arguments for 'set' command\r\n",
         ),
         (
-            ["MULTIPAXOS", "STALE", "SET", "x"],
+            ["MULTIPAXOS", "STALE", "SET", "", "x"],
             b"-ERR 'set' is not a read, so it cannot be stale\r\n",
         ),
     ],
@@ -227,7 +227,7 @@ def test_the_size_limit_applies_to_each_argument() -> None:
         ["AUTH", "ann", "secret"],
         ["MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET"],
         ["MULTIPAXOS", "WATCH", "1", "0"],
-        ["SET", "x" * 101],
+        ["SET", "", "x" * 101],
     ],
 )
 def test_a_command_that_cannot_be_queued_aborts_the_transaction(arguments: list[str]) -> None:
@@ -241,7 +241,7 @@ def test_a_command_that_cannot_be_queued_aborts_the_transaction(arguments: list[
     assert after_error.reply[:1] == b"-"
     assert isinstance(after_exec, SetClientState)
     assert after_exec.reply[:11] == b"-EXECABORT "
-    assert isinstance(action_for("SET", "v", client_state=after_exec.client_state), Propose)
+    assert isinstance(action_for("SET", "", "v", client_state=after_exec.client_state), Propose)
 
 
 @pytest.mark.parametrize("name", ["EXEC", "DISCARD"])
@@ -309,13 +309,13 @@ def test_connection_commands_are_answered_at_once(
 
 
 def test_commands_of_the_state_machine_are_proposed() -> None:
-    without_id = action_for("set", "v")
+    without_id = action_for("set", "", "v")
     in_resp3 = action_for("GET", client_state=RESP3_CLIENT)
     with_id = action_for("MULTIPAXOS", "propose", "c", "3", "8", "get")
 
     assert isinstance(without_id, Propose)
     assert without_id.request_id is None
-    assert without_id.command == ("SET", "v")
+    assert without_id.command == ("SET", "", "v")
     assert without_id.earliest_link is None
     assert without_id.encoding == resp.Encoding(2)
     assert isinstance(in_resp3, Propose)

@@ -143,9 +143,9 @@ def test_the_chunks_of_a_reply_add_up_to_the_whole(result: Result) -> None:
     "requests, result",
     [
         (request("GETSET", "k", "v"), RESULT_TOO_LARGE),
-        (GET + request("SET", "v"), (RESULT_TOO_LARGE, True)),
-        (MULTI + request("SET", "v") + EXEC, RESULT_TOO_LARGE),
-        (MULTI + request("SET", "v") + GET + EXEC, (True, RESULT_TOO_LARGE)),
+        (GET + request("SET", "", "v"), (RESULT_TOO_LARGE, True)),
+        (MULTI + request("SET", "", "v") + EXEC, RESULT_TOO_LARGE),
+        (MULTI + request("SET", "", "v") + GET + EXEC, (True, RESULT_TOO_LARGE)),
     ],
 )
 def test_a_write_whose_result_was_lost_is_not_answered_with_err(
@@ -224,7 +224,7 @@ def test_unread_replies_count_until_they_are_read() -> None:
     connection, transport = server.connect()
     read_slowly(server, connection, transport)
 
-    connection.dataReceived(request("SET", LARGE_VALUE * 2))
+    connection.dataReceived(request("SET", "", LARGE_VALUE * 2))
     server.answer(Chosen(link=5, result=LARGE_VALUE))
     assert server.port.memory_budget.used_bytes == len(transport.take())
     connection.resumeProducing()

@@ -49,9 +49,9 @@ def test_set_and_get_are_answered_once_they_are_chosen() -> None:
     service = ManualServer()
     connection, transport = service.connect()
 
-    connection.dataReceived(request("SET", "v"))
+    connection.dataReceived(request("SET", "", "v"))
     assert transport.take() == b""
-    assert service.pending_commands() == [("SET", "v")]
+    assert service.pending_commands() == [("SET", "", "v")]
     service.answer(CHOSEN_OK)
     assert transport.take() == b"+OK\r\n"
 
@@ -135,8 +135,8 @@ def test_hello_to_the_wrong_server_closes_the_connection(cluster: str, uid: str)
     service = ManualServer()
     connection, transport = service.connect()
 
-    connection.dataReceived(request("MULTIPAXOS", "HELLO", cluster, uid) + request("SET", "v"))
-    connection.dataReceived(request("SET", "v"))
+    connection.dataReceived(request("MULTIPAXOS", "HELLO", cluster, uid) + request("SET", "", "v"))
+    connection.dataReceived(request("SET", "", "v"))
 
     assert transport.take() == b"-OTHER server A of cluster main\r\n"
     assert transport.closed == "after writing"
@@ -147,14 +147,14 @@ def test_requests_of_a_connection_run_one_at_a_time() -> None:
     service = ManualServer()
     connection, transport = service.connect()
 
-    connection.dataReceived(request("SET", "a"))
-    connection.dataReceived(request("SET", "b") + request("PING"))
-    assert [command for _, command in service.pending] == [("SET", "a")]
+    connection.dataReceived(request("SET", "", "a"))
+    connection.dataReceived(request("SET", "", "b") + request("PING"))
+    assert [command for _, command in service.pending] == [("SET", "", "a")]
     first, _ = service.pending[0]
     service.answer(CHOSEN_OK)
     assert transport.take() == b"+OK\r\n"
     ((second, command),) = service.pending
-    assert command == ("SET", "b")
+    assert command == ("SET", "", "b")
     assert (second.client, second.sequence) == (first.client, first.sequence + 1)
     service.answer(CHOSEN_OK)
 
@@ -186,9 +186,9 @@ def test_a_request_with_an_id_gets_its_link_and_result(outcome: Outcome, reply: 
     service = ManualServer()
     connection, transport = service.connect()
 
-    connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "set", "v"))
+    connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "set", "", "v"))
     assert service.since == 3
-    assert service.pending[0] == (RequestID("c", 7), ("SET", "v"))
+    assert service.pending[0] == (RequestID("c", 7), ("SET", "", "v"))
     service.answer(outcome)
 
     assert transport.take() == reply
@@ -210,7 +210,7 @@ def test_two_connections_may_wait_for_one_request() -> None:
 def test_the_answer_for_a_disconnected_client_is_dropped() -> None:
     service = ManualServer()
     connection, transport = service.connect()
-    connection.dataReceived(request("SET", "v"))
+    connection.dataReceived(request("SET", "", "v"))
 
     connection.connectionLost()
     service.answer(CHOSEN_VALUE)
@@ -224,7 +224,7 @@ def test_a_half_closed_connection_gets_all_its_replies() -> None:
     """As with ``printf ... | nc -N``: everything sent is answered before the close."""
     service = ManualServer()
     connection, transport = service.connect()
-    connection.dataReceived(request("SET", "a") * 200 + request("PING") + request("GET")[:-1])
+    connection.dataReceived(request("SET", "", "a") * 200 + request("PING") + request("GET")[:-1])
 
     connection.readConnectionLost()
     assert transport.is_open()
@@ -270,7 +270,7 @@ def test_a_request_is_withdrawn_when_its_client_gives_up(ending: str) -> None:
     """Otherwise the abandoned request would run in addition to each retry."""
     service = ManualServer()
     connection, transport = service.connect()
-    connection.dataReceived(request("SET", "v"))
+    connection.dataReceived(request("SET", "", "v"))
     ((request_id, _),) = service.pending
     service.clock.advance(client_connection.HALF_CLOSE_ABORT_SECONDS)
 
@@ -286,7 +286,7 @@ def test_a_request_with_an_id_outlives_its_connection() -> None:
     """The client may ask for the outcome on another connection."""
     service = ManualServer()
     connection, _ = service.connect()
-    connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "SET", "v"))
+    connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "SET", "", "v"))
 
     connection.connectionLost()
 
@@ -301,7 +301,7 @@ def test_without_a_majority_a_request_is_refused_at_once() -> None:
     service.lose_majority()
     connection, transport = service.connect()
 
-    connection.dataReceived(request("SET", "v") * 2 + request("PING") + request("GET"))
+    connection.dataReceived(request("SET", "", "v") * 2 + request("PING") + request("GET"))
 
     assert transport.take() == CLUSTERDOWN_REPLY * 2 + b"+PONG\r\n" + CLUSTERDOWN_REPLY
     assert service.pending == []
@@ -317,7 +317,7 @@ def test_losing_the_majority_ends_waiting_requests() -> None:
     writer, writes = service.connect()
     reader, reads = service.connect()
     proposer, proposals = service.connect()
-    writer.dataReceived(request("SET", "a") + request("GET"))
+    writer.dataReceived(request("SET", "", "a") + request("GET"))
     reader.dataReceived(request("GET"))
     proposer.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET"))
     request_ids = [request_id for request_id, _ in service.pending]
@@ -372,7 +372,7 @@ def test_status_and_history_are_answered_locally(monkeypatch: pytest.MonkeyPatch
     cluster = Cluster(uids="A")
     client = cluster.connect()
     for number in range(4):
-        client.ask("SET", number)
+        client.ask("SET", "", number)
     link = cluster.server.instance  # The link in progress.
 
     assert json.loads(client.ask("MULTIPAXOS", "STATUS"))["uid"] == "A"
@@ -441,7 +441,7 @@ def test_a_protocol_error_is_reported_and_closes_the_connection() -> None:
     "arguments, excess",
     [
         (
-            ["SET", "x" * 3_000_000],
+            ["SET", "", "x" * 3_000_000],
             "3000000 bytes in one argument, and 2097152 is the most: raise limits.value_bytes_max",
         ),
         (["WATCH", *["k"] * 16_385], "16385 arguments, and 16384 is the most: send it in parts"),
@@ -588,7 +588,7 @@ def test_a_graceful_close_answers_pending_requests() -> None:
     service = ManualServer()
     requester, waiting = service.connect()
     _, idle = service.connect()
-    requester.dataReceived(request("SET", "x") + request("PING"))
+    requester.dataReceived(request("SET", "", "x") + request("PING"))
 
     service.port.close_gracefully()
     closed = [idle.closed, waiting.closed]
@@ -718,20 +718,43 @@ def test_role_and_info_come_from_the_server(monkeypatch: pytest.MonkeyPatch) -> 
         assert f"{line}\r\n" in info
 
 
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("SET", "colour"),
+        ("set", "é"),
+        ("CAS", "colour"),
+        ("CAS", "colour", "blue"),
+        ("MULTIPAXOS", "PROPOSE", "c", "7", "3", "SET", "colour"),
+        ("TRANSACTION", "3", "SET", "a", "b", "2", "SET", "colour"),
+    ],
+)
+def test_a_write_that_lacks_its_value_is_refused_before_it_is_proposed(words: list[str]) -> None:
+    service = ManualServer()
+    connection, transport = service.connect()
+
+    connection.dataReceived(request(*words))
+
+    reply = transport.take()
+    assert reply.startswith(b"-ERR wrong number of arguments for")
+    assert b'give "" as its key' in reply
+    assert service.pending_commands() == []
+
+
 def test_inline_commands_are_served() -> None:
     service = ManualServer()
     connection, transport = service.connect()
 
-    connection.dataReceived(b"ping\r\nSET 'two words'\r\n")
+    connection.dataReceived(b"ping\r\nSET '' 'two words'\r\n")
 
     assert transport.take() == b"+PONG\r\n"
-    assert service.pending_commands() == [("SET", "two words")]
+    assert service.pending_commands() == [("SET", "", "two words")]
 
 
 def test_stale_reads_are_answered_locally() -> None:
     cluster = Cluster()
     client = cluster.connect()
-    client.ask("SET", "v")
+    client.ask("SET", "", "v")
     cluster.stop("BC")
 
     assert client.ask("MULTIPAXOS", "STALE", "get") == [cluster.server.instance - 1, '"v"']

@@ -36,9 +36,9 @@ def test_commands_of_many_callers_are_one_request_of_one_client() -> None:
     server = ManualServer()
     connection, transport = server.connect()
 
-    connection.dataReceived(batch_request(["SET", "a"], ["CAS", "a", "é"], ["GET"]))
+    connection.dataReceived(batch_request(["SET", "", "a"], ["CAS", "", "a", "é"], ["GET"]))
     assert server.pending == [
-        (RequestID("c", 7), ("PIPELINE", "2", "SET", "a", "3", "CAS", "a", "é", "1", "GET"))
+        (RequestID("c", 7), ("PIPELINE", "3", "SET", "", "a", "4", "CAS", "", "a", "é", "1", "GET"))
     ]
     server.answer(Chosen(link=9, result=(True, False, "b")))
 
@@ -53,16 +53,17 @@ def test_an_invalid_command_does_not_block_the_others() -> None:
 
     invalid: tuple[list[str], ...] = (
         ["SET"],
+        ["SET", "colour"],
         ["SING"],
         ["CAS"],
         [],
         ["MULTIPAXOS", "MEMBERS"],
         ["get"],
     )
-    connection.dataReceived(batch_request(["SET", "a"], *invalid))
+    connection.dataReceived(batch_request(["SET", "", "a"], *invalid))
 
     (command,) = server.pending_commands()
-    assert command == ("PIPELINE", "2", "SET", "a", *("1", *PLACEHOLDER_COMMAND) * len(invalid))
+    assert command == ("PIPELINE", "3", "SET", "", "a", *("1", *PLACEHOLDER_COMMAND) * len(invalid))
     assert apply_safely(Register(), "x", PLACEHOLDER_COMMAND) == ("x", RESEND_ALONE)
 
 
@@ -79,7 +80,7 @@ def test_coalescing_is_refused_if_the_machine_would_run_the_placeholder() -> Non
     server.port.command_config = replace(server.port.command_config, machine=PermissiveMachine())
     connection, transport = server.connect()
 
-    connection.dataReceived(batch_request(["SET", "a"], ["SET", "a", "b"]))
+    connection.dataReceived(batch_request(["SET", "", "a"], ["SET", "a", "b"]))
 
     assert transport.take() == b"-ERR these commands cannot be done together\r\n"
 
@@ -117,7 +118,7 @@ def test_a_failure_of_the_whole_request_is_passed_on() -> None:
         (batch_request(text="[]"), b"ERR these commands cannot be done together"),
         (batch_request(["SING"], ["SET"]), b"ERR these commands cannot be done together"),
         (
-            batch_request(["SET", "x" * 100]),
+            batch_request(["SET", "", "x" * 100]),
             b"ERR the commands must be one JSON text, no longer than a",
         ),
         (request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "MULTIPAXOS", "TOGETHER"), b"ERR the com"),
@@ -143,8 +144,10 @@ def test_strings_are_normalized_before_they_are_proposed() -> None:
     server = ManualServer(value_bytes_max=1000)
     connection, _ = server.connect()
 
-    connection.dataReceived(batch_request(["SET", "\U0010ffc3\U0010ffa9"], ["SET", "\U0010ffff"]))
+    connection.dataReceived(
+        batch_request(["SET", "", "\U0010ffc3\U0010ffa9"], ["SET", "", "\U0010ffff"])
+    )
 
     assert server.pending_commands() == [
-        ("PIPELINE", "2", "SET", "é", "2", "SET", value_from_bytes(b"\xff"))
+        ("PIPELINE", "3", "SET", "", "é", "3", "SET", "", value_from_bytes(b"\xff"))
     ]

@@ -20,8 +20,8 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
-SET_A = request("SET", "a")
-SET_B = request("SET", "b")
+SET_A = request("SET", "", "a")
+SET_B = request("SET", "", "b")
 GET = request("GET")
 GET_WITH_ID = request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET")
 
@@ -41,9 +41,9 @@ def test_requests_that_arrive_together_form_one_pipeline() -> None:
     server = ManualServer()
     connection, transport = server.connect()
 
-    connection.dataReceived(SET_A + GET + request("CAS", "x", "y"))
+    connection.dataReceived(SET_A + GET + request("CAS", "", "x", "y"))
     assert server.pending_commands() == [
-        ("PIPELINE", "2", "SET", "a", "1", "GET", "3", "CAS", "x", "y")
+        ("PIPELINE", "3", "SET", "", "a", "1", "GET", "4", "CAS", "", "x", "y")
     ]
     assert transport.take() == b""
     server.answer(chosen(True, "a", False))
@@ -59,10 +59,10 @@ def test_a_request_that_arrives_alone_is_proposed_alone() -> None:
     connection.dataReceived(SET_B)
     connection.dataReceived(GET)
     ((first, command),) = server.pending
-    assert command == ("SET", "a")
+    assert command == ("SET", "", "a")
     server.answer(chosen())
     ((second, command),) = server.pending
-    assert command == ("PIPELINE", "2", "SET", "b", "1", "GET")
+    assert command == ("PIPELINE", "3", "SET", "", "b", "1", "GET")
     assert (second.client, second.sequence) == (first.client, first.sequence + 1)
     transport.take()
     server.answer(chosen(True, "b"))
@@ -103,10 +103,10 @@ def test_a_local_command_splits_a_pipeline(between: bytes, reply: bytes | None) 
     connection, transport = server.connect()
 
     connection.dataReceived(SET_A + GET + between + SET_B + GET)
-    assert pending_commands(server) == [("SET", "a"), ("GET",)]
+    assert pending_commands(server) == [("SET", "", "a"), ("GET",)]
     server.answer(chosen(True, "a"))
     replies = transport.take()
-    assert pending_commands(server) == [("SET", "b"), ("GET",)]
+    assert pending_commands(server) == [("SET", "", "b"), ("GET",)]
     server.answer(chosen(True, "b"))
 
     assert replies.startswith(b"+OK\r\n$1\r\na\r\n")
@@ -132,10 +132,10 @@ def test_a_transaction_goes_through_the_chain_alone() -> None:
     connection, transport = server.connect()
 
     connection.dataReceived(SET_A + GET + request("MULTI") + SET_B + SET_B + request("EXEC") + GET)
-    assert pending_commands(server) == [("SET", "a"), ("GET",)]
+    assert pending_commands(server) == [("SET", "", "a"), ("GET",)]
     server.answer(chosen(True, "a"))
     assert transport.take() == b"+OK\r\n$1\r\na\r\n"
-    assert pending_commands(server) == [("SET", "b"), ("SET", "b")]
+    assert pending_commands(server) == [("SET", "", "b"), ("SET", "", "b")]
     server.answer(chosen(True, True))
 
     assert transport.take() == b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n"
@@ -200,7 +200,7 @@ def test_a_pipeline_begins_only_after_authentication() -> None:
 
     refused = b"-NOAUTH Authentication required.\r\n"
     assert transport.take() == 2 * refused + b"+OK\r\n"
-    assert pending_commands(server) == [("SET", "b"), ("GET",)]
+    assert pending_commands(server) == [("SET", "", "b"), ("GET",)]
 
 
 @pytest.mark.parametrize(
@@ -242,7 +242,7 @@ def test_requests_with_an_id_are_served_one_by_one() -> None:
 def test_a_pipeline_has_a_command_limit() -> None:
     server = ManualServer()
     connection, transport = server.connect()
-    sent = [("SET", str(number)) for number in range(2 * PIPELINE_COMMANDS_MAX + 3)]
+    sent = [("SET", "", str(number)) for number in range(2 * PIPELINE_COMMANDS_MAX + 3)]
 
     connection.dataReceived(b"".join(request(*command) for command in sent))
     parts = []
@@ -258,7 +258,7 @@ def test_a_pipeline_has_a_command_limit() -> None:
 def test_a_pipeline_has_a_size_limit() -> None:
     server = ManualServer(value_bytes_max=10 * PIPELINE_CHARACTERS_MAX)
     connection, _ = server.connect()
-    half, whole = (request("SET", "x" * (PIPELINE_CHARACTERS_MAX // n)) for n in (2, 1))
+    half, whole = (request("SET", "", "x" * (PIPELINE_CHARACTERS_MAX // n)) for n in (2, 1))
 
     connection.dataReceived(whole + half + half + half + half)
     counts = []
@@ -312,7 +312,7 @@ def test_a_disconnect_drops_the_requests_not_yet_proposed() -> None:
     assert server.pending == []
     assert not server.port.connections
     assert not server.stop_and_list_timers()
-    assert server.reported_to_metrics == [([("SET", "a"), ("GET",)], Unknown, 0)]
+    assert server.reported_to_metrics == [([("SET", "", "a"), ("GET",)], Unknown, 0)]
 
 
 def test_info_counts_each_request_of_a_pipeline() -> None:

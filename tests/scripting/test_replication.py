@@ -113,7 +113,7 @@ def test_a_transaction_holds_scripts_and_commands(client: Client) -> None:
         ["SET", "k", 1],
         ["EVAL", INCREMENT_SCRIPT, 1, "k"],
         ["PING"],
-        ["SET", "bare"],  # Our extension: without a key, SET and GET use one default value.
+        ["SET", "", "bare"],  # Our extension: GET without a key reads this key.
         ["INCR", "k"],
     )
 

@@ -40,7 +40,7 @@ def test_a_client_is_served(port: TlsPort, context: ssl.SSLContext) -> None:
 
     assert client.exchange(request("PING")) == b"+PONG\r\n"
     # Without a key, SET and GET address the store's single unnamed value.
-    assert client.exchange(request("SET", "secret")) == b""
+    assert client.exchange(request("SET", "", "secret")) == b""
     port.service.answer(Chosen(link=1, result=True))
     assert client.exchange() == b"+OK\r\n"
 

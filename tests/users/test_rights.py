@@ -54,7 +54,7 @@ def test_prefixes_and_refusals_work_for_any_bytes(cluster: ServerWithUsers) -> N
     assert ann.ask("GET", b"\xc3\r\n+OK") == f"{NOPERM_PREFIX} read the key '\\xc3\\r\\n+OK'"
 
 
-@pytest.mark.parametrize("command", [("GET",), ("SET", "ann/x"), ("CAS", "ann/x", "ann/y")])
+@pytest.mark.parametrize("command", [("GET",), ("SET", "", "ann/x"), ("CAS", "", "ann/x", "ann/y")])
 def test_the_keyless_value_needs_permission_for_all_keys(
     cluster: ServerWithUsers, command: tuple[str, ...]
 ) -> None:
@@ -64,7 +64,7 @@ def test_the_keyless_value_needs_permission_for_all_keys(
 def test_the_status_hides_the_keyless_value_from_a_restricted_user(
     cluster: ServerWithUsers,
 ) -> None:
-    cluster.log_in("owner").ask("SET", "the only value")
+    cluster.log_in("owner").ask("SET", "", "the only value")
 
     statuses = [
         json.loads(cluster.log_in(n).ask("MULTIPAXOS", "STATUS")) for n in ("ann", "reader")
@@ -107,7 +107,9 @@ def test_the_value_without_a_key_reaches_only_watchers_who_read_all(
     owner = cluster.log_in("owner")
 
     assert watcher.ask("MULTIPAXOS", "WATCH", "0", "0", "PREFIX", "ann/") == "OK"
-    owner.ask_all(("SET", "the only value"), ("MSET", "anna", "1", "ann/1", "2"), ("DEL", "ann/1"))
+    owner.ask_all(
+        ("SET", "", "the only value"), ("MSET", "anna", "1", "ann/1", "2"), ("DEL", "ann/1")
+    )
     cluster.run(2)
 
     changes = [push[3:] for push in watcher.read() if push[0] == "change"]

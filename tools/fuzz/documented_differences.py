@@ -203,9 +203,9 @@ def _extension(case: Difference) -> bool:
     return is_ours and case.their_error.startswith(("ERR unknown command", "ERR Unknown Redis"))
 
 
-@_documented("`SET value`, `GET` and `CAS [expected] new` work without a key.")
+@_documented('`GET` without a key reads the key `""`.')
 def _without_a_key(case: Difference) -> bool:
-    return (case.name, len(case.arguments)) in (("SET", 1), ("GET", 0))
+    return case.name == "GET" and not case.arguments
 
 
 @_documented(

@@ -61,9 +61,6 @@ def client(
                 outcome = connection.propose(value, timeout_seconds=timeout_seconds)
     except NotReachableError as error:
         message = f"Server {uid} cannot be reached: {error}. Nothing was sent."
-        # The script client.py passes advice for those who have mistaken it for the example's.
-        if advice := click.get_current_context().obj:
-            message += f"\n{advice}"
         raise CliFailureError(message) from error
     except OtherServerError as error:  # A server other than *uid* answers at the address.
         raise BadInputError(f"{error}. Nothing was written.") from error

@@ -2,8 +2,8 @@
 The CLI commands that read and change values: set, get, cas, delete and execute.
 
 Each executes one command of the state machine, like the client library's method of the same name.
-Without a key, they address a single register that needs no key. ``TargetServers`` holds the common
-options: which servers to contact, and how to print the result.
+``TargetServers`` holds the common options:
+which servers to contact, and how to print the result.
 """
 
 from typing import Any
@@ -27,15 +27,15 @@ from multipaxos.machines.json_values import result_to_json
 
 
 @click.command(cls=ClientCommand)
-@click.argument("arguments", metavar="[KEY] VALUE", nargs=-1, required=True)
+@click.argument("arguments", metavar="KEY VALUE", nargs=-1, required=True)
 @click.option("--nx", is_flag=True, help="Set the key only if it does not exist.")
 @click.option("--xx", is_flag=True, help="Set the key only if it exists.")
 @client_options
 def set(targets: TargetServers, arguments: tuple[str, ...], nx: bool, xx: bool) -> None:  # noqa: A001
     """
-    Set the value of KEY, or the one without a key.
+    Set the value of KEY.
 
-    Put -- before a VALUE that begins with a dash and is no number: multipaxos set -- -x
+    Put -- before a VALUE that begins with a dash and is no number: multipaxos set KEY -- -x
 
     Exit code 0: the value is set, on a majority of the servers. Exit code 3: it is not set, because
     of --nx or --xx. Exit code 1: no server answered, the servers refused, or the outcome is
@@ -46,10 +46,10 @@ def set(targets: TargetServers, arguments: tuple[str, ...], nx: bool, xx: bool) 
             raise BadInputError("--nx and --xx need a key: give KEY and VALUE.")
         case [_, _] if nx and xx:
             raise BadInputError("--nx and --xx exclude each other: use one of them.")
-        case [_] | [_, _]:
+        case [_] | [_, _]:  # A user's state machine may take no key.
             key = arguments[0] if len(arguments) > 1 else None
         case _:
-            raise argument_count_error("set", "VALUE, or KEY and VALUE", arguments)
+            raise argument_count_error("set", "KEY and VALUE", arguments)
     flags = []
     if nx:
         flags.append("NX")
@@ -122,12 +122,12 @@ def _print(targets: TargetServers, raw: bool, **fields: Any) -> None:
 
 
 @click.command(cls=ClientCommand)
-@click.argument("arguments", metavar="[KEY] [EXPECTED] NEW", nargs=-1, required=True)
+@click.argument("arguments", metavar="KEY [EXPECTED] NEW", nargs=-1, required=True)
 @click.option("--absent", is_flag=True, help="Set NEW only if there is no value yet.")
 @client_options
 def cas(targets: TargetServers, arguments: tuple[str, ...], absent: bool) -> None:
     """
-    Set the value, or the value of KEY, to NEW if it is EXPECTED: an atomic compare-and-set.
+    Set the value of KEY to NEW if it is EXPECTED: an atomic compare-and-set.
 
     If several clients expect the same value, only one succeeds, unless that value is set again.
     With --absent there is no EXPECTED: NEW is set only if there is no value yet.
@@ -138,11 +138,11 @@ def cas(targets: TargetServers, arguments: tuple[str, ...], absent: bool) -> Non
     """
     if absent:
         command_name = "cas --absent"
-        expected_usage = "NEW, or KEY and NEW"
+        expected_usage = "KEY and NEW"
         value_count = 1
     else:
         command_name = "cas"
-        expected_usage = "EXPECTED and NEW, or KEY, EXPECTED and NEW"
+        expected_usage = "KEY, EXPECTED and NEW"
         value_count = 2
     if not value_count <= len(arguments) <= value_count + 1:
         raise argument_count_error(command_name, expected_usage, arguments)

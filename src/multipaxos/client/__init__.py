@@ -2,8 +2,8 @@
 The Python client library. It uses plain sockets and does not need Twisted.
 
 >>> with connect("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003") as value:
-...     value.set("hello")
-...     value.get()
+...     value.set("greeting", "hello")
+...     value.get("greeting")
 True
 'hello'
 

@@ -47,8 +47,8 @@ def connect_async(  # noqa: PLR0913 - the same arguments as connect
 
     >>> async def main():
     ...     async with connect_async("127.0.0.1:7001,127.0.0.1:7002") as value:
-    ...         await value.set("hello")
-    ...         return await value.get()
+    ...         await value.set("greeting", "hello")
+    ...         return await value.get("greeting")
     >>> asyncio.run(main())
     'hello'
     """
@@ -118,8 +118,11 @@ class AsyncStore(BaseValue, AsyncMethods):
         MissedChangesError, unless *yield_missed* is true. :meth:`Store.watch` has the details.
 
         >>> async def main():
-        ...     async with connect_async("127.0.0.1:7001") as value, value.watch() as changes:
-        ...         await value.set("hello")
+        ...     async with (
+        ...         connect_async("127.0.0.1:7001") as value,
+        ...         value.watch("greeting") as changes,
+        ...     ):
+        ...         await value.set("greeting", "hello")
         ...         async for change in changes:
         ...             return change.value
         >>> asyncio.run(main())

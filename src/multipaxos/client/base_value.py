@@ -77,7 +77,7 @@ class BaseValue:
         If *timeout_seconds* is given, it replaces the client's timeout for this call. Such a call
         is sent alone, not batched with other calls.
 
-        >>> value.execute("SET", "hello")
+        >>> value.execute("SET", "greeting", "hello")
         Chosen(link=1, result=True)
         >>> value.execute("SET")
         Refused(reason="ERR wrong number of arguments for 'set' command")
@@ -103,9 +103,9 @@ class BaseValue:
 
         That server does not consult the other servers, so this works even if most of them are down.
 
-        >>> value.set("hello")
+        >>> value.set("greeting", "hello")
         True
-        >>> value.stale_get()
+        >>> value.stale_get("greeting")
         StaleValue(value='hello', link=1, server='127.0.0.1:7001')
         """
         command = normalize_command(get_command("stale_get", key))

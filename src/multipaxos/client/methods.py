@@ -161,14 +161,12 @@ class AsyncMethods(BaseStore):
         """
         Set a value; return whether it was set.
 
-        ``set(key, value)`` sets a key. Besides its keys, a store holds one value that has no key;
-        ``set(value)`` sets that value.
+        ``set(key, value)`` sets a key. ``set(value)`` is only for a state machine of your own whose
+        ``SET`` takes no key.
 
         With *nx*, the key is set only if it does not exist yet; with *xx*, only if it does exist.
         With *expires_seconds*, the key expires that many seconds after the call, never earlier.
 
-        >>> value.set("hello")
-        True
         >>> dictionary.set("colour", "blue", nx=True)
         True
         >>> dictionary.set("colour", "red", nx=True)
@@ -179,16 +177,14 @@ class AsyncMethods(BaseStore):
         options += ["XX"] * xx
         options += expiry
         if len(arguments) != 2 and (len(arguments) != 1 or options):  # noqa: PLR2004 - key and value
-            raise TypeError(
-                "set takes a value, or a key and a value; nx, xx and expires_seconds need a key"
-            )
+            raise TypeError("set takes a key and a value")
         return bool(await self._execute_typed(("SET", *arguments, *options), timeout_seconds, bool))
 
     async def get(self, *key: AnyStr, timeout_seconds: Timeout = None) -> AnyStr | None:
         """
         Return the value of *key*, or None if there is none.
 
-        Besides its keys, a store holds one value that has no key. Omit *key* to read that value.
+        Without *key*, read the value that has no key, which is written with the key ``""``.
 
         >>> dictionary.get("shape") is None
         True
@@ -205,8 +201,8 @@ class AsyncMethods(BaseStore):
         """
         Set a value to *new* if it now equals *expected*; return whether it was set.
 
-        The *arguments* are ``(expected, new)`` or ``(key, expected, new)``. If *expected* is None,
-        the value must not exist yet.
+        The *arguments* are ``(key, expected, new)``. If *expected* is None, the key must not exist
+        yet. ``(expected, new)`` is only for a state machine of your own whose ``CAS`` takes no key.
 
         >>> dictionary.compare_and_set("turn", None, "ann")
         True

@@ -61,9 +61,9 @@ def connect(  # noqa: PLR0913 - all but the first are optional keyword arguments
     unexpected server answers.
 
     >>> value = connect("127.0.0.1:7001, 127.0.0.1:7002, 127.0.0.1:7003")
-    >>> value.set("hello")
+    >>> value.set("greeting", "hello")
     True
-    >>> value.get()
+    >>> value.get("greeting")
     'hello'
     >>> value.close()
     """
@@ -91,8 +91,8 @@ class Store(BaseValue, BlockingMethods):
     """
     The blocking store that :func:`connect` and ``join`` return; threads may share it.
 
-    The data consists of keys with string values, plus one extra value that has no key. The methods
-    ``get``, ``set``, ``compare_and_set`` and ``stale_get`` use that extra value if you give no key.
+    The data consists of keys with string values, plus one extra value that has no key. Write it
+    with the key ``""``. ``get`` and ``stale_get`` read it if you give no key.
 
     Every read sees all writes, by any client, that were acknowledged before the read began. The
     only exception is :meth:`stale_get`, which may return older data.
@@ -154,8 +154,8 @@ class Store(BaseValue, BlockingMethods):
         The iterator raises OtherServerError if all servers now hold another cluster's data. To end
         the iteration, close the watch from any thread.
 
-        >>> with value.watch() as changes:
-        ...     value.set("hello")
+        >>> with value.watch("greeting") as changes:
+        ...     value.set("greeting", "hello")
         ...     for change in changes:
         ...         print(change.link, change.value)
         ...         break

@@ -118,8 +118,8 @@ class ReplicatedValue(AsyncMethods):
 
     >>> async def main():
     ...     async with ReplicatedValue("A", "cluster.toml", directory="state") as value:
-    ...         await value.set("hello")
-    ...         return await value.get()
+    ...         await value.set("greeting", "hello")
+    ...         return await value.get("greeting")
     >>> asyncio.run(main())
     'hello'
 

@@ -83,7 +83,8 @@ class Register(KeyedMachine):
         """Return the syntax of each of *commands*, with the key optional for SET, GET and CAS."""
         forms = KeyedMachine.forms_of(commands)
         for name, keyless_form in FirstRegister.forms.items():
-            usage = forms[name].usage.replace("key", "[key]").replace("expected", "[expected]")
+            # Servers refuse a write without a key, which only stored links and the lab have.
+            usage = "GET [key]" if keyless_form.reads else forms[name].usage
             forms[name] = replace(
                 forms[name], usage=usage, arguments_min=keyless_form.arguments_min
             )
@@ -162,3 +163,9 @@ def with_key(command: Command) -> Command:
     if name == "CAS" and len(arguments) == 1:
         return ("SET", "", *arguments, "NX")
     return (name, "", *arguments)
+
+
+def without_key(command: Command) -> Command:
+    """Return the keyless form of a plain SET, GET or CAS of the key ``""``; else *command*."""
+    has_key = len(command) == _KEYLESS_LENGTH_MAX.get(command[0], 0) + 1
+    return (command[0], *command[2:]) if has_key and command[1:2] == ("",) else command

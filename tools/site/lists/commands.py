@@ -9,7 +9,6 @@ from tools.site.lists.markdown import (
 )
 
 from multipaxos.cli import main
-from multipaxos.cli.framework.parameters import RenamedOption
 
 _CONTEXT = click.Context(main, info_name="multipaxos", **main.context_settings)
 _DEFAULT = re.compile(r"  \[default: (.*)\]$")
@@ -45,7 +44,5 @@ def _option_help(context: click.Context) -> dict[str, str]:
         if isinstance(option, click.Option) and (record := option.get_help_record(context)):
             usage, text = record
             text = _RANGE.sub(r" From \1 to \2.", _DEFAULT.sub(r" Default: \1.", text))
-            if isinstance(option, RenamedOption):
-                text += f" Its former name, `{option.former}`, still works."
             described[usage] = text.replace("[", r"\[")
     return described

@@ -84,7 +84,7 @@ from multipaxos.machines.pipelines import (
     TRANSACTION,
     supports_transactions,
 )
-from multipaxos.machines.register import Register
+from multipaxos.machines.register import Register, is_keyless
 from multipaxos.machines.state_machine import NEEDS_BUILT_IN, Command, Result, StateMachine
 from multipaxos.machines.texts import bytes_of, escapes
 from multipaxos.system.clock import wall_milliseconds
@@ -133,7 +133,26 @@ def parse_data_command(
         raise InvalidCommandError("ERR only a server can propose the effects of a script")
     command = _inject_time_or_seed(command, machine)
     raise_if_refused(machine.refusal(command))
+    raise_if_refused(missing_value_error(machine, command))
     return bind_to_database(machine, machine.bounded(command, config.value_bytes_max), database)
+
+
+def missing_value_error(machine: StateMachine, request: Command) -> str | None:
+    """
+    Return the error for a *request* with a SET or CAS that lacks an argument, or else None.
+
+    The register would take the key for the value, and overwrite the value that has no key. It
+    cannot refuse that itself, because stored links have such commands.
+    """
+    if machine.kind != Register.kind:
+        return None
+    for command in pipelines.commands_of(request):
+        if is_keyless(command) and not machine.is_read(command):
+            return (
+                f"ERR wrong number of arguments for '{command[0].lower()}' command. "
+                'To write the value that has no key, give "" as its key'
+            )
+    return None
 
 
 def _inject_time_or_seed(command: Command, machine: StateMachine) -> Command:
@@ -369,7 +388,7 @@ def _command_or_placeholder(command: Command, machine: StateMachine, now_ms: int
 
     If the command is invalid or cannot be part of a batch, return PLACEHOLDER_COMMAND.
     """
-    if not command or command[0] in RANDOM_COMMANDS:
+    if not command or command[0] in RANDOM_COMMANDS or missing_value_error(machine, command):
         return PLACEHOLDER_COMMAND
     if machine.refusal(command) is None:
         return command

@@ -49,7 +49,7 @@ def increment_batch(pipeline: int, key: bytes) -> RequestBatch:
 def preload_commands(data_set: DataSet, bytes_max: int = 1 << 19) -> Iterator[tuple[bytes, ...]]:
     """Yield the commands that write every key once, in batches."""
     if data_set.state == "register":  # This state machine holds a single value, without a key.
-        yield (b"SET", data_set.value(0))
+        yield (b"SET", b"", data_set.value(0))
         return
     key_overhead_bytes = 64
     keys_per_command = max(1, bytes_max // (data_set.value_bytes + key_overhead_bytes))
@@ -67,15 +67,15 @@ def _random_batch(load: Load, data_set: DataSet, rng: random.Random) -> RequestB
     read_fraction = load.reads
     for _ in range(load.pipeline):
         number = rng.randrange(data_set.keys)
-        target = () if data_set.state == "register" else (data_set.key(number),)
+        key = b"" if data_set.state == "register" else data_set.key(number)
         value = data_set.value(number)
         if rng.random() < read_fraction:
             reads += 1
-            requests.append(encode_resp(b"GET", *target))
+            requests.append(encode_resp(b"GET", key))
             expected.append(b"$%d\r\n%b\r\n" % (len(value), value))
             replies.append(value)
         else:
-            requests.append(encode_resp(b"SET", *target, value))
+            requests.append(encode_resp(b"SET", key, value))
             expected.append(OK)
             replies.append(OK_REPLY)
     writes = load.pipeline - reads

@@ -77,13 +77,13 @@ def bootstrap_cluster(cluster: DemoCluster, narrator: Narrator) -> None:
 
 def choose_a_value(cluster: DemoCluster, narrator: Narrator) -> None:
     """Propose a value through A, and read it through every server."""
-    # SET and CAS without a key act on a single replicated value. "2.A" is ballot 2 of server A.
+    # The replicated value has the key "". "2.A" is ballot 2 of server A.
     narrator.explain(
         f'A client asks A for "{FIRST_VALUE}". Phase 1: A prepares proposal 2.A, and the others '
         "promise to ignore lower ones. Phase 2: A asks them to accept it. As soon as two of the "
         "three have, the value is chosen for good."
     )
-    link = cluster.execute("A", "SET", FIRST_VALUE).link
+    link = cluster.execute("A", "SET", "", FIRST_VALUE).link
     narrator.print_excerpt(cluster.output_of_link("A", link))
     cluster.check_reads(FIRST_VALUE)
     narrator.confirm(f'Link {link} holds "{FIRST_VALUE}"; clients of A, B and C all read it.')
@@ -99,7 +99,7 @@ def race_compare_and_set(cluster: DemoCluster, narrator: Narrator) -> None:
     uids = ("A", "C")
     with ThreadPoolExecutor() as clients:
         futures = [
-            clients.submit(cluster.execute, uid, "CAS", FIRST_VALUE, f"{uid} was first")
+            clients.submit(cluster.execute, uid, "CAS", "", FIRST_VALUE, f"{uid} was first")
             for uid in uids
         ]
         winners = [uid for uid, future in zip(uids, futures, strict=True) if future.result().result]
@@ -127,7 +127,7 @@ def choose_with_a_server_down(cluster: DemoCluster, narrator: Narrator) -> None:
         "Two of three are still a majority. Any two majorities share a server, so no chosen value "
         "can be missed."
     )
-    link = cluster.execute("A", "SET", SECOND_VALUE).link
+    link = cluster.execute("A", "SET", "", SECOND_VALUE).link
     narrator.print_excerpt(cluster.output_of_link("A", link)[-1:])
     cluster.check_reads(SECOND_VALUE, ("A", "C"))
     narrator.confirm(f'Link {link} holds "{SECOND_VALUE}"; A and C read it.')
@@ -180,7 +180,7 @@ def choose_in_one_round_trip(cluster: DemoCluster, narrator: Narrator) -> None:
         # On a busy machine the lease may end before it is renewed, and phase 1 is needed again.
         master = cluster.wait_for_master()
         follower = next(uid for uid in UIDS if uid != master)
-        link = cluster.execute(follower, "SET", THIRD_VALUE).link
+        link = cluster.execute(follower, "SET", "", THIRD_VALUE).link
         lines = cluster.output_of_link(master, link)
         if any("Prepare" in line.plain for line in lines):
             return None
@@ -207,7 +207,7 @@ def kill_the_master(cluster: DemoCluster, narrator: Narrator) -> None:
     cluster.kill(old_master)
     new_master = cluster.wait_for_master(survivors)
     seconds = time.monotonic() - started_at
-    link = cluster.execute(new_master, "SET", FOURTH_VALUE).link
+    link = cluster.execute(new_master, "SET", "", FOURTH_VALUE).link
     cluster.output_of_link(new_master, link)
     substrings = (f"= {new_master} is master", f"{new_master}  is master", f"link {link} = ")
     narrator.print_excerpt(cluster.output_matching(new_master, *substrings))

@@ -159,7 +159,7 @@ def _describe_command(command: Sequence[Any], length_max: int | None) -> str:
         if database:
             return f"{_describe_command(command[:-1], length_max)} in database {database}"
     match command:
-        case ["SET", value]:  # The state machine that stores a single value needs no key.
+        case ["SET", value] | ["SET", "", value]:  # The value that has no key.
             return quoted(value, length_max=length_max)
         case ["GET"]:
             return "a read"

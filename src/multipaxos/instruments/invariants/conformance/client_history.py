@@ -20,7 +20,7 @@ from multipaxos.machines.pipelines import (
     commands_of,
     is_script_effects,
 )
-from multipaxos.machines.register import Register, is_keyless
+from multipaxos.machines.register import Register, is_keyless, without_key
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.trace import parse_outcome, parse_request
 
@@ -145,7 +145,7 @@ class HistoryBuilder:
         """Whether no request uses a key: each is administrative, or uses only the register."""
         commands = (commands_of(request.command) for request in self._requests.values())
         return all(
-            command[0] == MULTIPAXOS or is_keyless(command)
+            command[0] == MULTIPAXOS or is_keyless(without_key(command))
             for command in chain.from_iterable(commands)
         )
 
@@ -170,7 +170,8 @@ class HistoryBuilder:
         )
         results: list[tuple[Command, Result]] = []
         for operation in (*self.history(links), *untraced):
-            results += _commands_with_results(operation)
+            for command, result in _commands_with_results(operation):
+                results.append((without_key(command), result))
         written = {command[-1] for command, _ in results if len(command) > 1}
         observed = {result for command, result in results if command == ("GET",)}
         observed |= {

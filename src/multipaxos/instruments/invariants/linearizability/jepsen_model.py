@@ -7,7 +7,7 @@ from typing import TypeAlias
 from multipaxos.instruments.invariants.linearizability.operation import History, Operation, Status
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import unwrap_machine
-from multipaxos.machines.register import Register, is_keyless
+from multipaxos.machines.register import Register, is_keyless, without_key
 from multipaxos.machines.state_machine import Command, StateMachine
 
 Value: TypeAlias = str | int | tuple[str | None, ...] | None
@@ -44,8 +44,10 @@ JEPSEN_FUNCTIONS = {
 
 def to_invocation(command: Command, machine: StateMachine) -> Invocation:
     """Translate a *command* of *machine* into Jepsen's terms."""
-    name, *arguments = command
     machine = unwrap_machine(machine)  # Without the wrapper that runs pipelines.
+    if isinstance(machine, Register):
+        command = without_key(command)
+    name, *arguments = command
     key = None
     # Both built-in state machines have Redis's keys. A Register also has one value without a key,
     # which GET, SET and CAS use if they omit the key.
