@@ -32,7 +32,8 @@ from benchmarks.rivals import report
 from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.system import BenchmarkError, scratch_directory
 
-from multipaxos import BlockingReplicatedValue, Config, ReplicatedDict, ReplicatedValue
+from multipaxos import BlockingReplicatedValue, ReplicatedDict, ReplicatedValue
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.server_harness import loopback_servers
 
 TASKS = "asyncio"

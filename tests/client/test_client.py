@@ -93,7 +93,7 @@ def test_value_is_sent_under_a_request_id_and_chosen() -> None:
     assert b"$1\r\n2\r\n$1\r\n6\r\n" in requests[2]
 
 
-@pytest.mark.parametrize(("kind", "key"), [(b"register", b"$0\r\n\r\n"), (b"my_value", b"")])
+@pytest.mark.parametrize("kind, key", [(b"register", b"$0\r\n\r\n"), (b"my_value", b"")])
 def test_propose_names_the_key_only_to_the_built_in_register(kind: bytes, key: bytes) -> None:
     status = b'$21\r\n{"state": "%b"}\r\n' % kind
     chosen = b"*2\r\n:5\r\n$4\r\ntrue\r\n"
@@ -107,7 +107,7 @@ def test_propose_names_the_key_only_to_the_built_in_register(kind: bytes, key: b
 
 def test_request_can_be_repeated() -> None:
     with (
-        scripted_client(HANDSHAKE_REPLIES, b"*2\r\n:5\r\n$4\r\ntrue\r\n") as (client, _),
+        scripted_client(HANDSHAKE_REPLIES, b"$2\r\n{}\r\n", b"+OK\r\n") as (client, _),
         scripted_client(b":7\r\n+OK\r\n", b"*2\r\n:5\r\n$4\r\ntrue\r\n") as (other, requests),
     ):
         request = client.propose_without_waiting("again")

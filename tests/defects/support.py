@@ -16,13 +16,10 @@ from multipaxos.chain.effects import Save, Timer
 from multipaxos.chain.links import Chosen, DecidedLink, NewMaster, Updates
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import compose, strategy_names
-from multipaxos.instruments.simulation.cluster import (
-    CLUSTER,
-    FOUNDED_CHAIN,
-    ClientCall,
-    SimulatedCluster,
-    SimulatedServer,
-)
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.servers.assembly import CLUSTER, FOUNDED_CHAIN
+from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.machines.state_machine import Result
 from multipaxos.trace import TraceEvent
 

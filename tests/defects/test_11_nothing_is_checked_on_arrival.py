@@ -16,7 +16,7 @@ from multipaxos.chain.links import Founding, Nothing, Snapshot
 from multipaxos.chain.messages import CURRENT_RELEASE, CatchUp, Envelope, OtherChain, Sync
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.config import built_in_config
-from multipaxos.instruments.simulation.cluster import CLUSTER, FOUNDED_CHAIN
+from multipaxos.instruments.simulation.servers.assembly import CLUSTER, FOUNDED_CHAIN
 from multipaxos.machines.charter import Rules
 from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.peers.messenger import PeerMessenger

@@ -28,8 +28,8 @@ from multipaxos.front_end.commands.actions import CommandConfig, ConnectionState
 from multipaxos.front_end.commands.interpreter import interpret
 from multipaxos.machines.charter import UID_LENGTH_MAX
 from multipaxos.machines.register import Register
+from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
 from multipaxos.runtime.codec import (
-    VALUE_BYTES_DEFAULT,
     decode_envelope,
     encode_envelope,
     value_bytes,

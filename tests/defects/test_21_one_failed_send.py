@@ -10,7 +10,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import RequestID, Update, Updates
 from multipaxos.chain.messages import Envelope
 from multipaxos.configuration.config import built_in_config
-from multipaxos.instruments.simulation.cluster import CLUSTER, FOUNDED_CHAIN
+from multipaxos.instruments.simulation.servers.assembly import CLUSTER, FOUNDED_CHAIN
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.receiving import DropReason
 

@@ -7,7 +7,7 @@ from tests.exploration.counterexamples import case_for_bug, find_counterexample
 
 from composable_paxos import PaxosInstance, Quorums
 from multipaxos.composition import NOT_EXPLORED, compose, strategy_names
-from multipaxos.instruments.bugs import BUGS, Bug, Disaster, Model
+from multipaxos.instruments.bugs import BUGS, Bug, Counterexample, Model
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.model import ChainModel
 from multipaxos.instruments.exploration.engine import explore
@@ -31,7 +31,9 @@ CHAIN_BUGS = [
 
 
 @pytest.mark.parametrize("bug, disaster", ROLE_BUGS)
-def test_the_shortest_counterexample_of_a_role_bug_is_found(bug: Bug, disaster: Disaster) -> None:
+def test_the_shortest_counterexample_of_a_role_bug_is_found(
+    bug: Bug, disaster: Counterexample
+) -> None:
     result = find_counterexample(bug.name)
     assert result.violation is not None
     if result.violation.name != disaster.breaks:
@@ -59,7 +61,9 @@ def test_the_correct_roles_pass_within_each_bugs_bounds(bounds: dict[str, int]) 
 
 @pytest.mark.release
 @pytest.mark.parametrize("bug, disaster", CHAIN_BUGS)
-def test_the_shortest_counterexample_of_a_chain_bug_is_found(bug: Bug, disaster: Disaster) -> None:
+def test_the_shortest_counterexample_of_a_chain_bug_is_found(
+    bug: Bug, disaster: Counterexample
+) -> None:
     result = find_counterexample(bug.name)
 
     assert result.violation is not None

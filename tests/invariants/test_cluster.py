@@ -30,8 +30,9 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants, ServerCheck
+from multipaxos.instruments.invariants.cluster import Invariants, ServerCheck
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.vote_records import ChosenLink
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.requests import RESULT_CHARACTERS_MAX

@@ -13,12 +13,12 @@ from tests.runtime.test_custom_machine import Seats, WithoutChanges
 from multipaxos import (
     BlockingReplicatedValue,
     CommandError,
-    Config,
     ReplicatedDict,
     ReplicatedValue,
     connect,
     recipes,
 )
+from multipaxos.configuration.config import Config
 from multipaxos.embedding.replicated_value import EmbeddedOptions
 from multipaxos.instruments.cli.server_harness import loopback_servers
 from multipaxos.testing import SINGLE_SERVER_SETTINGS

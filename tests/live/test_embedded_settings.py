@@ -15,14 +15,14 @@ from tests.live.test_embedding import make_config
 
 from multipaxos import (
     BlockingReplicatedValue,
-    Config,
     ConfigError,
     NotReachableError,
     NotRunningError,
+    ReplicatedValue,
     StorageError,
 )
 from multipaxos.chain.settings import Settings
-from multipaxos.configuration.config import Address, ServerConfig, built_in_config
+from multipaxos.configuration.config import Address, Config, ServerConfig, built_in_config
 from multipaxos.configuration.server_defaults import ServerDefaults
 from multipaxos.embedding import supervisor
 from multipaxos.instruments.cli.server_harness import wait_until
@@ -64,8 +64,6 @@ def test_a_configuration_that_cannot_work_is_refused(
         ),
         ({"settings": Settings(lease_seconds=0.2)}, "renewal_head_start_seconds must be below"),
         ({"history_max": -1}, "links_max must be a whole number"),
-        ({"options": ServerDefaults(elect_master=True)}, "ignores options.elect_master"),
-        ({"options": ServerDefaults(state_machine="dictionary")}, "ignores options.state_machine"),
     ],
 )
 def test_a_configuration_that_may_work_gets_a_warning(
@@ -77,6 +75,33 @@ def test_a_configuration_that_may_work_gets_a_warning(
     BlockingReplicatedValue("A", replace(built_in_config(), **overrides))
 
     assert expected_text in caplog.text
+
+
+def test_the_configuration_chooses_the_master_and_the_machine_unless_arguments_do() -> None:
+    options = ServerDefaults(elect_master=True, state_machine="dictionary")
+    config = replace(built_in_config(), options=options)
+
+    configured = ReplicatedValue("A", config).options
+    overridden = ReplicatedValue("A", config, master=False, state="register").options
+
+    assert (configured.is_master, configured.state) == (True, "dictionary")
+    assert (overridden.is_master, overridden.state) == (False, "register")
+
+
+def test_an_existing_state_keeps_its_machine_against_the_configuration(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    config = make_config("A")
+    with BlockingReplicatedValue("A", config, directory=tmp_path) as store:
+        store.set("kept", "yes")
+    config = replace(config, options=ServerDefaults(state_machine="dictionary"))
+
+    with BlockingReplicatedValue("A", config, directory=tmp_path) as store:
+        assert (store.get("kept"), store.status()["state"]) == ("yes", "register")
+
+    assert "options.state_machine is ignored" in caplog.text
+    with pytest.raises(StorageError, match="holds the state machine register"):
+        BlockingReplicatedValue("A", config, directory=tmp_path, state="dictionary").start()
 
 
 def test_state_dir_is_obeyed_unless_an_earlier_release_has_left_a_state(

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import pytest
 from tests.docs.commands import ConsoleCommand, parse_console_block
-from tests.docs.documents import blocks_in, files_defined_before, read
+from tests.docs.documents import blocks_in, files_defined_before
 from tests.live.join_harness import SECRET, Host, Program, http_post, machine, poll_until
 from tools.containers.manual import OPERATIONS_GUIDE, commands
 
@@ -21,6 +21,7 @@ pytestmark = pytest.mark.live
 
 JOIN_GUIDE = "docs/join.md"
 DJANGO_GUIDE = "docs/django.md"
+TESTING_GUIDE = "docs/testing.md"
 WRITER_PROGRAM = """
 import time, uuid
 from multipaxos import ClientError, join
@@ -49,13 +50,13 @@ def commands_in_guide(guide):
 class GuideProject:
     """The guides' files in a folder, with free ports in place of the documented ports."""
 
-    def __init__(self, machine: Host, django_files: dict[str, str] | None = None) -> None:
+    def __init__(self, machine: Host) -> None:
         self.machine = machine
         self.port = machine.free_port()
         self.peers = f"localhost:{machine.free_port()}"
         machine.start("-m", "django", "startproject", "hall", ".").finish()
         join_files = files_defined_before(blocks_in(JOIN_GUIDE)[-1])
-        django_files = django_files or files_defined_before(blocks_in(DJANGO_GUIDE)[-1])
+        django_files = files_defined_before(blocks_in(DJANGO_GUIDE)[-1])
         for name, text in (join_files | django_files).items():
             with (machine.folder / name).open("a" if name == "hall/settings.py" else "w") as file:
                 file.write(text)
@@ -84,8 +85,8 @@ class GuideProject:
 
 
 def test_the_tests_of_the_guide_to_testing_pass(machine):
-    (step,) = commands_in_guide("docs/testing.md")
-    for name, text in files_defined_before(blocks_in("docs/testing.md")[-1]).items():
+    (step,) = commands_in_guide(TESTING_GUIDE)
+    for name, text in files_defined_before(blocks_in(TESTING_GUIDE)[-1]).items():
         (machine.folder / name).write_text(text)
 
     assert "2 passed" in machine.start("-m", *step.command.split()).finish()
@@ -115,21 +116,9 @@ def test_the_fastapi_application_works_as_documented(machine):
 
 
 def test_the_django_project_works_as_documented(machine):
-    check_django_project(GuideProject(machine), commands_in_guide(DJANGO_GUIDE)[-1].command, "OK")
-
-
-def test_the_django_project_of_release_0_12_works_unchanged(machine):
-    _, *parts = re.split(r"(?m)^# (\S+\.py)$", read("tests/releases/0.12.0/django-project"))
-    files = dict(zip(parts[::2], parts[1::2], strict=True))
-    files["hall/settings.py"] = "from hall.redis_settings import *"
-    test_command = "pytest --ds hall.settings -n 2"
-
-    check_django_project(GuideProject(machine, files), test_command, "2 passed")
-
-
-def check_django_project(project, test_command, success):
     """The project's own tests run beside the live application, and must not touch its data."""
-    migrate, serve, work, *steps, _ = commands_in_guide(DJANGO_GUIDE)
+    project = GuideProject(machine)
+    migrate, serve, work, *steps, test = commands_in_guide(DJANGO_GUIDE)
     project.start(migrate.command, peers=project.peers).finish()
     web = project.start(serve.command)
     worker = project.start(work.command)
@@ -137,7 +126,7 @@ def check_django_project(project, test_command, success):
     worker.wait_for("ticket: 7F for Ada")
     worker.kill()
 
-    assert success in project.start(test_command, peers=project.peers).finish()
+    assert "OK" in project.start(test.command, peers=project.peers).finish()
     project.run_steps(steps[-1:])
     check_scheduled_job_survives_worker_kill(project, web)
 

@@ -20,12 +20,12 @@ from tests.docs.commands import environment
 from multipaxos import (
     BlockingReplicatedValue,
     CommandError,
-    Config,
     ReplicatedDict,
     ReplicatedValue,
     connect,
     connect_async,
 )
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.server_harness import (
     free_ports,
     loopback_servers,

@@ -23,7 +23,8 @@ from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import built_in_config
 from multipaxos.front_end.commands.actions import ConnectionState
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.servers.observers import TraceList
 from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.register import Register

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from multipaxos import Config, ConfigError, ReplicatedValue
+from multipaxos import ConfigError, ReplicatedValue
 from multipaxos.cli import main
-from multipaxos.configuration.config import built_in_config, load_config
+from multipaxos.configuration.config import Config, built_in_config, load_config
 from multipaxos.configuration.patroni import parse_section
 
 ODD = "data\node1"

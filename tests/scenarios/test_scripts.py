@@ -4,12 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.instruments.simulation.scenario import (
-    COMMANDS,
-    SETTINGS,
-    ScenarioError,
-    read_scenario,
-)
+from multipaxos.instruments.simulation.scenario import ScenarioError, read_scenario
+from multipaxos.instruments.simulation.stage import COMMANDS, SETTINGS
 
 
 def run_script(directory: Path, script: str) -> str:

@@ -12,7 +12,8 @@ from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.cluster import CLUSTER, FOUNDED_CHAIN, SimulatedCluster
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.servers.assembly import CLUSTER, FOUNDED_CHAIN
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.maps import Map
 from multipaxos.speed.parts import SnapshotPart

@@ -12,7 +12,8 @@ import pytest
 
 from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.instruments.cli.simulated_storage import disk_factory
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.trace.file import format_line
 
 DIGESTS_FILE = Path(__file__).with_name("digests.txt")

@@ -16,7 +16,8 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan
 from multipaxos.instruments.simulation.network import ROUGH
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.workloads.clients import client_history
 from multipaxos.machines.dictionary import Dictionary

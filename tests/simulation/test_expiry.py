@@ -9,7 +9,8 @@ import pytest
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.workloads.schedule import Request
 
 LOCKS = ("a", "b", "c")

@@ -15,7 +15,8 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.disks.disk import CrashPoint, SimulatedCrash
 from multipaxos.instruments.simulation.disks.file_disk import FAULTY_OPERATION_NUMBERS, FileDisk
 from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import Storage, StorageError
 from multipaxos.runtime.storage import JsonStorage

@@ -3,7 +3,8 @@
 from click.testing import CliRunner
 
 from multipaxos.cli import main
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 
 
 def test_a_read_that_a_proxy_retried_may_take_effect_at_its_first_attempt() -> None:

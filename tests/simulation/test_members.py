@@ -12,7 +12,8 @@ from multipaxos.instruments.simulation.disks.disk import CrashPoint
 from multipaxos.instruments.simulation.nemesis.disk_rollbacks import DiskRollbacks
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.network import NetworkModel
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 
 
 def voters_known_to(cluster: SimulatedCluster, uid: str) -> tuple[str, ...]:

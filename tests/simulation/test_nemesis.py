@@ -15,7 +15,8 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import (
 )
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, generate_faults
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.trace import TraceEvent
 

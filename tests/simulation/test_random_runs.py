@@ -14,7 +14,8 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import (
     PermanentFailure,
 )
 from multipaxos.instruments.simulation.network import CALM
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.machines.keyed_machine import COMMANDS
 
 

@@ -6,7 +6,8 @@ import pytest
 
 from multipaxos.instruments.diagram.matching import match_messages
 from multipaxos.instruments.simulation.nemesis.fault_plan import PermanentFailure, random_fault_plan
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 
 
 def with_replays(plan: RunPlan) -> RunPlan:

@@ -30,7 +30,8 @@ from multipaxos.composition import STRATEGIES, compose, strategy_names, strategy
 from multipaxos.instruments.exploration.chain.events import split_at_save
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network import NetworkModel
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.runtime.driver import Driver
 from multipaxos.speed.express import Express
 from multipaxos.speed.hooks import SpeedHooks

@@ -11,7 +11,8 @@ from typing_extensions import override
 from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.effects import AppliedCommands, Changes, Outbox
 from multipaxos.chain.links import DecidedLink
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.state_machine import Command

@@ -21,7 +21,8 @@ from tests.strategies.test_express import DifferentialDriver
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network import NetworkModel
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.recipes.leasing.lock_record import LockRecord

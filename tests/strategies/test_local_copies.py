@@ -12,7 +12,8 @@ from multipaxos.composition import strategy_names
 from multipaxos.instruments.invariants.copies import CopyChecker
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.machines import find_machine
 from multipaxos.machines.keyspace.copy_rule import copied_databases, switch_on_command

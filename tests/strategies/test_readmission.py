@@ -7,7 +7,8 @@ from multipaxos.chain.links import Chosen
 from multipaxos.chain.messages import Envelope, OtherChain, Sync
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
-from multipaxos.instruments.simulation.cluster import CLUSTER, SimulatedCluster
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.servers.assembly import CLUSTER
 from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.strategies.comparison import differing_peers
 

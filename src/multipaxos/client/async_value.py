@@ -163,7 +163,7 @@ class AsyncWatch(AsyncIterator[Change]):
 
     def __init__(
         self,
-        lanes: SessionPool,
+        pool: SessionPool,
         *,
         key: StrOrBytes | None,
         prefix: StrOrBytes | None = None,
@@ -172,18 +172,18 @@ class AsyncWatch(AsyncIterator[Change]):
         timeout_seconds: float,
         coalescer: CallCoalescer[Any] | None = None,
     ) -> None:
-        """Set up a watch on the session pool *lanes*. Applications use :meth:`AsyncStore.watch`."""
-        self._pool = lanes
+        """Set up a watch on the *pool* of sessions. Applications use :meth:`AsyncStore.watch`."""
+        self._pool = pool
         self._key = key
         self._prefix = prefix
         self._yields_missed = yield_missed
         self._timeout_seconds = timeout_seconds
-        self._coalescer = coalescer or AsyncCoalescer(lanes)
+        self._coalescer = coalescer or AsyncCoalescer(pool)
         self._is_closed = False
         self._subscription: Subscription | None = None
         """The source of the changes; None until the watch knows at which log entry to start."""
         if from_link is not None:
-            self._subscription = Subscription(lanes, link_before(from_link), key, prefix)
+            self._subscription = Subscription(pool, link_before(from_link), key, prefix)
 
     @override
     async def __anext__(self) -> Change:

@@ -48,18 +48,18 @@ class BaseValue:
     _make_pool: Callable[[], SessionPool] | None = None
     """Set by ``multipaxos.join``, which embeds a server: returns a pool with new connections."""
 
-    def __init__(self, lanes: SessionPool, *, timeout_seconds: float) -> None:
+    def __init__(self, pool: SessionPool, *, timeout_seconds: float) -> None:
         """
-        Set up the client on the session pool *lanes*, without connecting.
+        Set up the client on the *pool* of sessions, without connecting.
 
         Applications do not call this directly: they use :func:`connect` or :func:`connect_async`.
         """
         self.timeout_seconds = timeout_seconds
-        self._pool = lanes
+        self._pool = pool
         """The sessions, each with its own connection, through which requests are sent."""
-        self._unrouted_pool = lanes.without_master_routing()
+        self._unrouted_pool = pool.without_master_routing()
         """Sessions that stay with the first server, even when ``_pool`` is routed to the master."""
-        self._coalescer = self._coalescer_type(lanes)
+        self._coalescer = self._coalescer_type(pool)
         """Batches concurrent calls into shared requests."""
         self._servers_clock = ServersClock(self._unrouted_pool)
         """Reads the time from the servers."""

@@ -216,7 +216,7 @@ class Watch(BaseWatch):
 
     def __init__(
         self,
-        lanes: SessionPool,
+        pool: SessionPool,
         *,
         link: int,
         key: StrOrBytes | None,
@@ -224,13 +224,13 @@ class Watch(BaseWatch):
         yield_missed: bool = False,
     ) -> None:
         """
-        Watch through the session pool *lanes*, starting after log entry number *link*.
+        Watch through the *pool* of sessions, starting after log entry number *link*.
 
         Applications should use :meth:`Store.watch`.
         """
-        self._clock = lanes.clock
+        self._clock = pool.clock
         self._yields_missed = yield_missed
-        self._subscription = Subscription(lanes, link, key, prefix)
+        self._subscription = Subscription(pool, link, key, prefix)
 
     @override
     def next(self, timeout_seconds: float | None = None) -> Change | None:

@@ -3,15 +3,12 @@
 import re
 
 from multipaxos.machines.charter import UID_PATTERN
-from multipaxos.machines.texts import sizes
 
 CLUSTER_LENGTH_MAX = 32
 CLUSTER_PATTERN = rf"\A[A-Za-z0-9_.-]{{1,{CLUSTER_LENGTH_MAX}}}\Z"
 
 VALUE_BYTES_MAX = 64 * 2**20
 """The highest configurable limit on the size of a client's value."""
-VALUE_BYTES_DEFAULT = sizes.VALUE_BYTES_DEFAULT
-"""The default limit up to release 0.6. This name is public, so it keeps its value."""
 HISTORY_MAX = 10_000
 """How many links a server keeps for ``multipaxos history``, by default."""
 

@@ -47,8 +47,3 @@ def config_warnings(options: ServerOptions, *, has_explicit_directory: bool) -> 
             f"it ignores options.state_dir, because it has a state in {options.directory}. Stop "
             f"it, and move the files {options.uid}.* from there to {configured.state_dir}"
         )
-    # Applying these two options would change the behaviour of programs written for older releases.
-    if configured.state_machine not in (None, options.state):
-        yield f"it ignores options.state_machine, and runs {options.state}: pass state= to change"
-    if configured.elect_master and not options.is_master:
-        yield "it ignores options.elect_master: pass master=True to elect a master"

@@ -5,6 +5,7 @@ import sys
 import warnings
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -53,6 +54,8 @@ from multipaxos.front_end.commands.actions import InvalidCommandError
 from multipaxos.front_end.commands.multipaxos_commands import parse_data_command
 from multipaxos.front_end.requests.ids import RequestIDPool, new_client_id
 from multipaxos.front_end.requests.interface import NOT_A_MEMBER
+from multipaxos.machines import MACHINES
+from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.build_server import STORAGES, build_server
 from multipaxos.runtime.node.costly_reads import READ_BARRIER
@@ -62,6 +65,7 @@ from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.ports import (
     LockedByOtherProcessError,
     NotStartedError,
+    OtherMachineError,
     StorageError,
     StorageOptionError,
 )
@@ -91,9 +95,9 @@ CHILD_POLLS = 100
 class EmbeddedOptions(TypedDict, total=False):
     """The keyword arguments of :class:`ReplicatedValue`, for wrappers that pass them on."""
 
-    state: str | type[StateMachine]
+    state: str | type[StateMachine] | None
     storage: str | None
-    master: bool
+    master: bool | None
     extra: Sequence[str]
     without: Sequence[str]
     directory: Path | str | None
@@ -114,7 +118,8 @@ class ReplicatedValue(AsyncMethods):
     *state* (the state machine), *storage*, *master* (elect a leader), *directory* and *trace* match
     that command's options. *extra* and *without* match ``--with`` and ``--without``, which turn
     protocol features on and off. *state* may also be your own subclass of StateMachine; the default
-    has Redis keys, and one value that needs no key.
+    has Redis keys, and one value that needs no key. Without *state* or *master*, the
+    configuration's ``[options]`` apply, except that an existing state keeps its machine.
 
     >>> async def main():
     ...     async with ReplicatedValue("A", "cluster.toml", directory="state") as value:
@@ -134,9 +139,9 @@ class ReplicatedValue(AsyncMethods):
         uid: str,
         config: Config | Path | str | None = None,
         *,
-        state: str | type[StateMachine] = "register",
+        state: str | type[StateMachine] | None = None,
         storage: str | None = None,
-        master: bool = False,
+        master: bool | None = None,
         extra: Sequence[str] = (),
         without: Sequence[str] = (),
         directory: Path | str | None = None,
@@ -169,8 +174,8 @@ class ReplicatedValue(AsyncMethods):
             uid=uid,
             directory=checked_path(directory or state_directory(config, uid), "directory"),
             storage=storage or "",
-            state=_machine_name(state),
-            is_master=master,
+            state=_machine_name(state or config.options.state_machine or Register.kind),
+            is_master=config.options.elect_master if master is None else master,
             extra=_as_tuple(extra),
             without=_as_tuple(without),
             trace=None if trace is None else checked_path(trace, "trace"),
@@ -179,6 +184,7 @@ class ReplicatedValue(AsyncMethods):
         )
         for warning in config_warnings(self.options, has_explicit_directory=bool(directory)):
             self._warn(warning)
+        self._has_configured_machine = not state and bool(config.options.state_machine)
         self.timeout_seconds = timeout_seconds
         self.server: Server | None = None
         """The server, while it runs."""
@@ -243,9 +249,7 @@ class ReplicatedValue(AsyncMethods):
 
     def _start(self, event_loop: EventLoop) -> Server:
         self._event_loop = event_loop
-        server = build_server(
-            self.options, reactor=event_loop.reactor, on_halt=self._handle_halt, warn=self._warn
-        )
+        server = self._build_server(event_loop)
         event_loop.reactor.on_exception = partial(self._halt_on_exception, server)
         try:
             if not IS_WINDOWS:  # It cannot fork.
@@ -274,6 +278,22 @@ class ReplicatedValue(AsyncMethods):
         restart = partial(self._start, event_loop) if self._restarts else None
         self._supervisor = EmbeddedSupervisor(server, event_loop, self._warn, restart)
         return server
+
+    def _build_server(self, event_loop: EventLoop) -> Server:
+        build = partial(
+            build_server, reactor=event_loop.reactor, on_halt=self._handle_halt, warn=self._warn
+        )
+        try:
+            return build(self.options)
+        except OtherMachineError as error:
+            if not (self._has_configured_machine and error.stored_kind in MACHINES):
+                raise
+            self._warn(
+                f"its state keeps the machine {error.stored_kind}, so options.state_machine is "
+                "ignored. Correct that option before you start a server without a state"
+            )
+            self.options = replace(self.options, state=error.stored_kind)
+        return build(self.options)
 
     def _cancel_supervisor(self) -> None:
         supervisor = self._supervisor

@@ -29,6 +29,14 @@ class StorageOptionError(StorageError):
     """The state does not match the server's options. The message uses their command-line names."""
 
 
+class OtherMachineError(StorageOptionError):
+    """The state belongs to another kind of state machine, *stored_kind*."""
+
+    def __init__(self, message: str, stored_kind: str = "") -> None:
+        super().__init__(message)
+        self.stored_kind = stored_kind
+
+
 class NotStartedError(MultipaxosError):
     """The server cannot start; the message tells the operator why."""
 

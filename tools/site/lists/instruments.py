@@ -9,7 +9,7 @@ from tools.site.lists.markdown import (
 from multipaxos.instruments.bugs.registry import bugs_by_topic
 from multipaxos.instruments.cli.bugs import invariant_numbers
 from multipaxos.instruments.invariants.names import ALL_RULES
-from multipaxos.instruments.simulation.scenario import COMMANDS, SETTINGS
+from multipaxos.instruments.simulation.stage import COMMANDS, SETTINGS
 from multipaxos.trace import KINDS
 
 

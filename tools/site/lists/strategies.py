@@ -50,8 +50,7 @@ def unexplored() -> str:
 
 def strategies() -> str:
     """List the strategies, outermost first, with their timers and their own messages."""
-    obsolete_timers = {Timer.VOUCH}
-    assert set(Timer) - obsolete_timers <= TIMERS.keys()
+    assert set(Timer) <= TIMERS.keys()
     return table(
         ("strategy", "purpose", "enabled", "timers", "own messages"),
         [

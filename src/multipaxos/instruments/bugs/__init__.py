@@ -15,7 +15,4 @@ bug's own invariant. Shrinking a run with Redis clients takes minutes.
 from multipaxos.instruments.bugs.bug import BUGS, Bug, Counterexample, Model, UnknownBugError
 from multipaxos.instruments.bugs.registry import compose_with, find_bug
 
-Disaster = Counterexample
-"""The public name of :class:`Counterexample`."""
-
-__all__ = ["BUGS", "Bug", "Disaster", "Model", "UnknownBugError", "compose_with", "find_bug"]
+__all__ = ["BUGS", "Bug", "Counterexample", "Model", "UnknownBugError", "compose_with", "find_bug"]

@@ -11,7 +11,6 @@ from typing import Any
 
 from composable_paxos import PeerID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.simulation.cluster import CLUSTER
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.instruments.simulation.disks.file_disk import FileDisk
 from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
@@ -22,6 +21,7 @@ from multipaxos.instruments.simulation.servers.addresses import (
     Messenger,
     ProbePeer,
 )
+from multipaxos.instruments.simulation.servers.assembly import CLUSTER
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.ports import Storage
 from multipaxos.runtime.storage import JsonStorage, LogStorage

@@ -33,8 +33,6 @@ from multipaxos.instruments.invariants.votes import VoteTracker
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.speed.pipelining import AcceptedEarly
 
-__all__ = ["UNSEEN_SNAPSHOT", "ChosenLink", "Disk", "Invariants", "ServerCheck"]
-
 UNSEEN_SNAPSHOT = Snapshot()
 """The placeholder for an unknown snapshot; traces contain none."""
 

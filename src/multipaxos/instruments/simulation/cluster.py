@@ -14,15 +14,11 @@ from multipaxos.chain.links import Backup, Chosen, DurableState, RequestID, Snap
 from multipaxos.chain.successor_chains import first_link_after
 from multipaxos.instruments.invariants.reference_model import contains_request
 from multipaxos.instruments.simulation.disks.disk import CrashPoint, DiskImage, Rollback
-from multipaxos.instruments.simulation.servers.assembly import CLUSTER, FOUNDED_CHAIN
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.chains import BranchPoint
 from multipaxos.instruments.simulation.servers.processes import Processes
-from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.machines.keyed_machine import SCANNING_COMMANDS
 from multipaxos.machines.state_machine import Command
-
-__all__ = ["CLUSTER", "FOUNDED_CHAIN", "ClientCall", "SimulatedCluster", "SimulatedServer"]
 
 EPOCH_MICROSECONDS = 10**15
 """What every wall clock shows when a run begins."""

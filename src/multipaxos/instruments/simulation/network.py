@@ -17,19 +17,6 @@ from typing import Generic, Protocol, TypeAlias, TypeVar
 from composable_paxos import PeerID
 from multipaxos.instruments.simulation.clock import ScheduledCall, VirtualTime
 
-__all__ = [
-    "CALM",
-    "CRUEL",
-    "NONE",
-    "ROUGH",
-    "DelayLaw",
-    "LostBecause",
-    "Postal",
-    "SimulatedNetwork",
-    "Weather",
-    "Wires",
-]
-
 DirectedPath: TypeAlias = tuple[PeerID, PeerID]
 """A sender and a receiver."""
 
@@ -166,11 +153,6 @@ class NetworkObserver(Protocol[E_contra]):
 
     def duplicated(self, envelope: E_contra) -> None:
         """Report that *envelope* was duplicated."""
-
-
-Postal = NetworkObserver
-Weather = NetworkModel
-"""Postal and Weather are public aliases of NetworkObserver and NetworkModel."""
 
 
 class Wires:

@@ -57,7 +57,6 @@ from multipaxos.runtime.driver import Driver
 if TYPE_CHECKING:
     from multipaxos.instruments.simulation.redis.run import RedisRun
 
-__all__ = ["PEACE_SECONDS_MAX", "RandomRun", "RunPlan", "RunResult", "collecting_seldom"]
 
 PEACE_SECONDS_MAX = 60.0
 """

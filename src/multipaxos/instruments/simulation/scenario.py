@@ -12,10 +12,10 @@ from itertools import takewhile
 from pathlib import Path
 
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
-from multipaxos.instruments.simulation.stage import COMMANDS, SETTINGS, BadCommandError, Stage
+from multipaxos.instruments.simulation.stage import BadCommandError, Stage
 from multipaxos.text_file import read_text
 
-__all__ = ["COMMANDS", "SETTINGS", "Scenario", "ScenarioError", "Stage", "read_scenario"]
+__all__ = ["Scenario", "ScenarioError", "Stage", "read_scenario"]
 
 SEPARATOR = "----"
 

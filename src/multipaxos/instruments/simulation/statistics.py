@@ -13,7 +13,7 @@ from operator import add
 from composable_paxos import LOWEST, Accept, PeerID, Prepare, ProposalID
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.invariants.cluster import ChosenLink
+from multipaxos.instruments.invariants.vote_records import ChosenLink
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.random_run import RunResult
 

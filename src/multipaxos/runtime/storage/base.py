@@ -24,7 +24,7 @@ from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, directory_setting
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of, version_of_machine
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import MalformedDatagramError, decode
-from multipaxos.runtime.ports import StorageError, StorageOptionError
+from multipaxos.runtime.ports import OtherMachineError, StorageError, StorageOptionError
 from multipaxos.runtime.storage.directory_lock import DirectoryLock, rescue_directory
 from multipaxos.runtime.storage.file_system import REAL_FILES, FileSystem, OpenFile
 
@@ -604,12 +604,13 @@ class FileStorage(ABC):
                 "--state-dir"
             )
         if stored.machine != expected.machine:
-            raise StorageOptionError(
+            raise OtherMachineError(
                 f"{self.path} holds the state machine {stored.machine}, not "
                 f"{expected.machine}: a chain keeps the kind that it was founded with. Start the "
                 f"server with --state-machine {stored.machine}. Only a new cluster, without "
                 "these values, can have another kind: give it a separate directory with "
-                "--state-dir"
+                "--state-dir",
+                stored.machine,
             )
 
 

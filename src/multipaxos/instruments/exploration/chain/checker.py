@@ -26,14 +26,10 @@ from multipaxos.instruments.exploration.chain.server import ChainServer
 from multipaxos.instruments.exploration.chain.states import EventOutcome, LocalState, Transition
 from multipaxos.instruments.exploration.roles.network import single_bits
 from multipaxos.instruments.exploration.state_keys import Numbering
-from multipaxos.instruments.invariants.cluster import (
-    ChosenLink,
-    Invariants,
-    ObservedDisk,
-    ServerCheck,
-)
+from multipaxos.instruments.invariants.cluster import Invariants, ObservedDisk, ServerCheck
 from multipaxos.instruments.invariants.quorums import QuorumTables
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.vote_records import ChosenLink
 from multipaxos.instruments.invariants.votes import VoteTracker
 from multipaxos.speed.pipelining import AcceptedEarly
 

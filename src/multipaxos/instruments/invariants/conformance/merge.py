@@ -11,13 +11,13 @@ from dataclasses import replace
 from math import inf
 
 from multipaxos.chain.events import EventKind
-from multipaxos.instruments.invariants.cluster import ChosenLink
 from multipaxos.instruments.invariants.conformance.trace_files import (
     ParsedTrace,
     TraceLine,
     all_lines,
     message_key,
 )
+from multipaxos.instruments.invariants.vote_records import ChosenLink
 from multipaxos.trace import TraceEvent
 
 EVENTS_TRACED_WITH_SAVE: frozenset[str] = frozenset({"chosen", *(kind.value for kind in EventKind)})

@@ -20,12 +20,13 @@ from multipaxos.composition import MASTER_ONLY_STRATEGIES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.guided_search import GuidedSearch, generation_of
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
+from multipaxos.instruments.simulation.gc_tuning import collecting_seldom
 from multipaxos.instruments.simulation.nemesis.fault_plan import FAULT_LEVELS, LEVELS_WITH_FAULTS
 from multipaxos.instruments.simulation.nemesis.fault_profiles import FAULT_PROFILES
 from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
 from multipaxos.instruments.simulation.nemesis.swarm import SWARM_SEED_MAX
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.random_run import RandomRun, collecting_seldom
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.instruments.simulation.rare_states import RareState, RareStateDetector
 from multipaxos.instruments.simulation.servers.addresses import MessengerFactory

@@ -11,7 +11,8 @@ from random import Random
 from typing import TypeVar
 
 from multipaxos.chain.links import Update
-from multipaxos.instruments.simulation.cluster import SimulatedCluster, SimulatedServer
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.servers.server import SimulatedServer
 
 T = TypeVar("T")
 

@@ -13,7 +13,8 @@ from random import Random
 from composable_paxos import PeerID
 from multipaxos.instruments.invariants.names import HARMLESS_COPY, PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation, server_violation
-from multipaxos.instruments.simulation.cluster import SimulatedCluster, SimulatedServer
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
 

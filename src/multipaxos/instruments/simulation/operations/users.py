@@ -9,7 +9,8 @@ from composable_paxos import PeerID
 from multipaxos.configuration.config import built_in_config
 from multipaxos.configuration.user_editions import edition_of, with_new_stamp
 from multipaxos.configuration.users import User, Users, format_users_file
-from multipaxos.instruments.simulation.cluster import SimulatedCluster, SimulatedServer
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.runtime.node.users_reloader import UsersReloader
 
 

@@ -16,11 +16,11 @@ from types import SimpleNamespace
 
 from multipaxos.configuration.config import built_in_config
 from multipaxos.configuration.users import User
-from multipaxos.instruments.simulation.cluster import CLUSTER
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.redis.patching import patch_globals
 from multipaxos.instruments.simulation.redis.reactor import SimulatedEpoll
 from multipaxos.instruments.simulation.redis.threads import in_thread
+from multipaxos.instruments.simulation.servers.assembly import CLUSTER
 from multipaxos.instruments.simulation.workloads.redis.command_generator import NOW_MILLISECONDS
 from multipaxos.instruments.simulation.workloads.redis.thresholds import choose_thresholds
 from multipaxos.machines import internal_errors

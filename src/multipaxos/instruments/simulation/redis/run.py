@@ -27,7 +27,6 @@ from multipaxos.instruments.invariants.formatting import format_link
 from multipaxos.instruments.invariants.names import APPLIED_ONCE, PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.clock import Action
-from multipaxos.instruments.simulation.cluster import SimulatedServer
 from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS_WITH_FAULTS
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -64,6 +63,7 @@ from multipaxos.instruments.simulation.redis.transcripts import (
     is_related,
 )
 from multipaxos.instruments.simulation.servers.processes import ProcessParts
+from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.instruments.simulation.workloads.redis.client_operations import (
     FINAL_BLOCKING_REQUESTS,
     FINAL_WRITES,

@@ -24,9 +24,10 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names, strategy_names_in, throwaway_server
-from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
+from multipaxos.instruments.invariants.cluster import Invariants
 from multipaxos.instruments.invariants.quorums import QuorumTables
 from multipaxos.instruments.invariants.violation import InvariantViolation, raise_violation
+from multipaxos.instruments.invariants.vote_records import ChosenLink
 from multipaxos.instruments.simulation.clock import Action, PauseGate, SimulatedClock, VirtualTime
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.instruments.simulation.manual_network import ManualNetwork

@@ -15,10 +15,11 @@ from dataclasses import dataclass, field, replace
 from composable_paxos import PeerID
 from multipaxos.chain.links import Backup, DurableState, Founding, Snapshot
 from multipaxos.instruments.invariants.chain_time import ChainTimeChecker
-from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
+from multipaxos.instruments.invariants.cluster import Invariants
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.instruments.invariants.step_coverage import StepCoverageChecker
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.vote_records import ChosenLink
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

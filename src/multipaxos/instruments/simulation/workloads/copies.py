@@ -6,7 +6,9 @@ from random import Random
 from multipaxos.chain.effects import CopyReport
 from multipaxos.chain.links import Chosen
 from multipaxos.instruments.invariants.copies import CopyChecker
-from multipaxos.instruments.simulation.cluster import ClientCall, SimulatedCluster, SimulatedServer
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.machines.keyspace.copy_rule import switch_on_command
 from multipaxos.machines.keyspace.databases import append_database, qualify_key
 from multipaxos.speed.local_copies import RENEWAL_SECONDS, LocalCopies

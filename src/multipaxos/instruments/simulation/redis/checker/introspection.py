@@ -10,7 +10,6 @@ from typing import Any
 from multipaxos.configuration.address import Address
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NO_SILENT_WAIT
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.cluster import CLUSTER
 from multipaxos.instruments.simulation.redis.checker.formatting import (
     format_call,
     format_last_reply,
@@ -18,6 +17,7 @@ from multipaxos.instruments.simulation.redis.checker.formatting import (
 )
 from multipaxos.instruments.simulation.redis.checker.reference_model import reply_matches
 from multipaxos.instruments.simulation.redis.record import ClientRecording, RecordedCall
+from multipaxos.instruments.simulation.servers.assembly import CLUSTER
 from multipaxos.instruments.simulation.workloads.redis.client_operations import COUNTED_CHANNEL
 from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
 
