@@ -151,7 +151,7 @@ def test_a_template_does_not_take_the_refusal_for_a_missing_value(store):
 
 
 def test_the_refusal_is_logged_once_because_a_templates_operators_swallow_it(store, caplog):
-    mapping._log_once.cache_clear()  # noqa: SLF001 - other tests have had refusals
+    mapping._refusals.forget()  # noqa: SLF001 - other tests have had refusals
     for customer in range(3):
         cart = ReplicatedDict(store, f"carts/{customer}/", type=list[str])
         cart["lamps"] = []

@@ -12,7 +12,7 @@ import pytest
 from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.client.discovery.chain_record import (
     ChainRecord,
-    _warn_once,
+    _warnings,
     encode_entries,
     encode_successor,
     format_addresses,
@@ -28,7 +28,7 @@ THIRD_CHAIN = "0123456789abcde.3"
 @pytest.fixture(autouse=True)
 def _forget_warnings() -> None:
     """Each path gets one warning, and pytest 9.0.0 gives a test the path of an earlier one."""
-    _warn_once.cache_clear()
+    _warnings.forget()
 
 
 @pytest.fixture(autouse=True)

@@ -48,7 +48,7 @@ def test_commands_of_many_callers_are_one_request_of_one_client() -> None:
 
 def test_an_invalid_command_does_not_block_the_others() -> None:
     """A placeholder takes its position, so the results still line up."""
-    server = ManualServer()
+    server = ManualServer(value_bytes_max=1000)
     connection, _ = server.connect()
 
     invalid: tuple[list[str], ...] = (

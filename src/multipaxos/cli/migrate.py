@@ -31,11 +31,11 @@ from multipaxos.migration.compatibility import Severity
 from multipaxos.migration.passes import Migration, Totals
 from multipaxos.migration.store_client import MigrationError, StoreClient
 from multipaxos.trace import printable
+from multipaxos.units import format_size
 
 OUTAGE_SECONDS = 30.0
 REPORT_SECONDS = 10.0
 """The time between two lines of progress when the output is not a terminal."""
-MIB = 2**20
 
 FILE_OPTIONS = {
     "password-file": "A file with the password of the {}, instead of one in its URL.",
@@ -205,15 +205,15 @@ def _check_keys(migration: Migration, printer: "ProgressPrinter") -> Totals:
     for (database, key), warning in migration.large_keys.items():
         click.echo(f"{Severity.WARNING.value}: {_format_location(database, key)}: {warning}.")
     free = migration.limits.free_bytes
-    need = f"The copy needs about {totals.size / MIB:,.1f} MiB"
+    need = f"The copy needs about {format_size(totals.size)}"
     if free is not None and totals.size > free:
         limit = "quota_mib" if migration.limits.is_multipaxos else "maxmemory"
         raise CliFailureError(
-            f"{need}, but the target has room for {free / MIB:,.1f}. Raise its {limit}. Nothing "
+            f"{need}, but the target has room for {format_size(free)}. Raise its {limit}. Nothing "
             "was copied."
         )
     if free is not None:
-        need += f" of the {free / MIB:,.1f} that are free"
+        need += f" of the {format_size(free)} that are free"
     click.echo(f"{need}.")
     return totals
 

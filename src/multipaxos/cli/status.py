@@ -63,7 +63,6 @@ from multipaxos.health.statuses import (
     StatusResponses,
     fetch_cluster_status,
     fetch_target_statuses,
-    format_size,
     newest_status,
     release_of,
     successful_statuses,
@@ -71,6 +70,7 @@ from multipaxos.health.statuses import (
 from multipaxos.machines.register import Register
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, SERVING_STYLE, WAITING_STYLE, uid_style
+from multipaxos.units import format_size
 
 COLUMNS = ("server", "state", "link", "value", "master", "lease", "promised", "accepted")
 WIDTH_MIN = 20

@@ -13,7 +13,7 @@ from collections.abc import (
 )
 from contextlib import suppress
 from datetime import timedelta
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, Generic, overload
 
 from typing_extensions import TypeVar, override
@@ -31,6 +31,7 @@ from multipaxos.client.methods import AsyncMethods, BlockingMethods
 from multipaxos.client.recent_reads import RecentReads, current_task
 from multipaxos.machines.texts.patterns import escape_pattern
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.log_once import LogOnce
 
 V = TypeVar("V", default=Any)
 D = TypeVar("D")
@@ -39,6 +40,8 @@ EXPIRY_SECONDS_MAX = 10**10
 """About 300 years. A TTL that is too long for the servers would fail only one write of a commit."""
 
 _MISSING: Any = object()
+
+_refusals = LogOnce()
 
 
 class ReplicatedDict(MutableMapping[str, V], Generic[V]):
@@ -408,7 +411,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
             "that change would be lost. To read a copy, use get(key) or copy(). To change the "
             "value, use a function under @store.atomic"
         )
-        _log_once(problem)
+        if _refusals.is_due(problem):  # Operators in Django's templates swallow every exception.
+            log.warning("a ReplicatedDict has refused to return a value: %s", problem)
         # Template engines would take a TypeError or a ValueError for a missing value.
         raise RuntimeError(f"cannot return the value of {self._full_key(key)!r}: {problem}")
 
@@ -457,9 +461,3 @@ def _conflict_error(full_key: str) -> RefusedError:
         f"{full_key!r} was not assigned, because it has changed or expired since it was read. Read "
         "and write it in one function under @store.atomic. To overwrite it anyway, use update()"
     )
-
-
-@lru_cache(1024)
-def _log_once(problem: str) -> None:
-    """Log a refusal, because operators in Django's templates swallow every exception."""
-    log.warning("a ReplicatedDict has refused to return a value: %s", problem)

@@ -7,7 +7,6 @@ threads keep asking for one. After five seconds, the silence counts as an outage
 shorter, and a slow cluster answers some calls.
 """
 
-import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -15,6 +14,7 @@ from math import inf
 
 from multipaxos.client.errors import NotReachableError
 from multipaxos.system.clock import boot_seconds
+from multipaxos.system.forking import check_for_fork, reset_after_fork
 from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
 
 OUTAGE_SECONDS = 5.0
@@ -36,12 +36,17 @@ class Outage:
         """Begin without an outage."""
         self._probe = probe
         self._answered_at = -inf
-        self._silences: dict[int, _Silence] = {}
-        """The current silence, by process id. A forked child has none of its parent's threads."""
+        self._silence: _Silence | None = None
+        reset_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Forget the silence, because the threads that would end it run only in the parent."""
+        self._silence = None
 
     def raise_if_out(self) -> None:
         """Raise NotReachableError during an outage."""
-        if silence := self._silences.get(os.getpid()):
+        check_for_fork()
+        if silence := self._silence:
             seconds = boot_seconds() - silence.began_at
             if seconds >= OUTAGE_SECONDS:
                 raise NotReachableError(
@@ -51,29 +56,29 @@ class Outage:
     def record_answer(self) -> None:
         """Record that the cluster has answered a call."""
         self._answered_at = boot_seconds()
-        self._silences.pop(os.getpid(), None)
+        self._silence = None
 
     def record_timeout(self, seconds: float, reason: str) -> None:
         """Record that a call with a timeout of *seconds* has got no answer."""
         now = boot_seconds()
         if self._answered_at > now - seconds / 2:
             return
-        new_silence = _Silence(now - seconds, reason)
-        # If two threads get here at once, setdefault gives both the same silence.
-        silence = self._silences.setdefault(os.getpid(), new_silence)
-        silence.began_at = min(silence.began_at, new_silence.began_at)
-        if silence is new_silence:
-            sleep = gevent_safe_sleep_function()
-            try:
-                for timeout_seconds in PROBE_TIMEOUTS_SECONDS:
-                    start_daemon(partial(self._await_answer, silence, timeout_seconds, sleep))
-            except RuntimeError:  # Without a thread, nothing would end the silence.
-                self._silences.pop(os.getpid(), None)
+        if silence := self._silence:
+            silence.began_at = min(silence.began_at, now - seconds)
+            return
+        # If two threads get here at once, the probes of the replaced silence end by themselves.
+        self._silence = silence = _Silence(now - seconds, reason)
+        sleep = gevent_safe_sleep_function()
+        try:
+            for timeout_seconds in PROBE_TIMEOUTS_SECONDS:
+                start_daemon(partial(self._await_answer, silence, timeout_seconds, sleep))
+        except RuntimeError:  # Without a thread, nothing would end the silence.
+            self._silence = None
 
     def _await_answer(
         self, silence: _Silence, timeout_seconds: float, sleep: Callable[[float], object]
     ) -> None:
-        while self._silences.get(os.getpid()) is silence:
+        while self._silence is silence:
             try:
                 self._probe(timeout_seconds)
             except Exception as error:  # noqa: BLE001 - the process may also lack descriptors

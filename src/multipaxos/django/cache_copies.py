@@ -15,6 +15,7 @@ from multipaxos.joining.settings import JoinSettings, is_isolated
 from multipaxos.system.change_table import ChangeTable, why_unsupported
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.log_once import LogOnce
 from multipaxos.system.threads import start_daemon
 
 LOOK_SECONDS = 1.0
@@ -31,7 +32,7 @@ class CacheCopies:
         self._database = 0
         self._table: ChangeTable | None = None
         self._next_look_at = self._next_inquiry_at = -inf
-        self._logged_reason: str | None = None
+        self._reasons = LogOnce()
 
     def get_many(self, names: Sequence[bytes]) -> Sequence[bytes | None]:
         """Return the values of *names*, from the copies or the cluster. Raises ClientError."""
@@ -82,9 +83,10 @@ class CacheCopies:
             reason = allow_copies()
         except (ClientError, ConfigError, OSError) as error:
             reason = str(error)
-        if reason and reason != self._logged_reason:
+        if not reason:
+            self._reasons.forget()
+        elif self._reasons.is_due(reason):
             log.warning("the cache uses no local copies, because %s", reason)
-        self._logged_reason = reason
 
 
 def _fetch_values(names: Sequence[bytes]) -> list[bytes | None]:

@@ -7,7 +7,6 @@ key with the same timeout, which tells eviction to spare it.
 
 import logging
 from collections.abc import Iterator, Sequence
-from math import inf
 from typing import Any, TypeAlias
 
 from multipaxos.client import CommandError, RefusedError
@@ -15,8 +14,8 @@ from multipaxos.client.sessions.request_state import RETRYABLE_CODES
 from multipaxos.django.stores import store_of
 from multipaxos.joining.eviction import charged_bytes
 from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
-from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.log_once import LogOnce
 
 PREFIX = b"django-cache/"
 MARKER_PREFIX = PREFIX + b"#added/"
@@ -33,7 +32,7 @@ Write: TypeAlias = tuple[Any, ...]
 """A SET or a DEL of one key."""
 
 cache_store = store_of("cache")
-_logged_at: dict[str, float] = {}
+_logged = LogOnce(LOG_INTERVAL_SECONDS)
 
 
 def marker_of(name: bytes) -> bytes:
@@ -120,6 +119,5 @@ def batches(writes: list[Write]) -> Iterator[list[Write]]:
 
 def log_rarely(level: int, template: str, *arguments: object) -> None:
     """Log a message at most once a minute. It must name no key, which can be a session's id."""
-    if boot_seconds() >= _logged_at.get(template, -inf) + LOG_INTERVAL_SECONDS:
-        _logged_at[template] = boot_seconds()
+    if _logged.is_due(template):
         log.log(level, template, *arguments)

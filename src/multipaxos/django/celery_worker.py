@@ -19,6 +19,7 @@ from redis import Redis, RedisError
 
 from multipaxos.django.delivery import ATTEMPT_PROPERTY, Channel
 from multipaxos.django.stores import broker_url
+from multipaxos.system.forking import restart_after_fork
 
 ATTEMPTS_MAX = 3
 COUNT_TIMEOUT_SECONDS = 2.0
@@ -116,7 +117,7 @@ def _count_attempt(task: Any) -> None:
     if attempt := _attempt_of(task):
         key, name = attempt
         with suppress(RedisError):
-            transaction = _client(os.getpid()).pipeline()
+            transaction = _client().pipeline()
             transaction.sadd(key, name).expire(key, COUNT_EXPIRY_SECONDS).scard(key)
             if transaction.execute()[-1] > ATTEMPTS_MAX:
                 raise MaxRetriesExceededError(f"its process died in all {ATTEMPTS_MAX} attempts")
@@ -126,7 +127,7 @@ def _uncount_rejection(task: Any, state: str, **_: Any) -> None:
     """Let a task raise ``Reject(requeue=True)`` as often as it likes."""
     if state == states.REJECTED and (attempt := _attempt_of(task)):
         with suppress(RedisError):
-            _client(os.getpid()).srem(*attempt)
+            _client().srem(*attempt)
 
 
 def _attempt_of(task: Any) -> tuple[str, str] | None:
@@ -134,8 +135,11 @@ def _attempt_of(task: Any) -> tuple[str, str] | None:
 
 
 @cache
-def _client(_pid: int) -> Any:
+def _client() -> Any:
     return Redis.from_url(broker_url(), socket_timeout=COUNT_TIMEOUT_SECONDS)
+
+
+restart_after_fork(_client.cache_clear)
 
 
 def _note_request(request: Any, **_: Any) -> None:

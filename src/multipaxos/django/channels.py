@@ -20,8 +20,8 @@ from redis.asyncio import BlockingConnectionPool
 
 from multipaxos.django import options
 from multipaxos.django.stores import broker_url
-from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.log_once import LogOnce
 
 Message: TypeAlias = dict[str, Any]
 
@@ -44,15 +44,14 @@ class _Drops:
 
     def __init__(self) -> None:
         self._count = 0
-        self._next_warning_at = -inf
+        self._warnings = LogOnce(WARNING_INTERVAL_SECONDS)
 
     def record(self, count: int, reason: str) -> None:
         self._count += count
-        if self._count and boot_seconds() >= self._next_warning_at:
+        if self._count and self._warnings.is_due():
             message = "the channel layer drops messages (%d since its last warning): %s"
             log.warning(message, self._count, reason)
             self._count = 0
-            self._next_warning_at = boot_seconds() + WARNING_INTERVAL_SECONDS
 
 
 class _ConsumersQueue(BoundedQueue):

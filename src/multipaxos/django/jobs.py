@@ -25,6 +25,7 @@ from multipaxos.django.stores import store
 from multipaxos.joining.settings import is_isolated
 from multipaxos.recipes.schedule import Schedule, check_job
 from multipaxos.system.fork_safe_log import ForkSafeLogger, log
+from multipaxos.system.log_once import LogOnce
 
 Job = TypeVar("Job", bound=Callable[[datetime, int], object])
 
@@ -83,7 +84,7 @@ class _Progress:
 
 _declarations: dict[str, _Declaration] = {}
 _progress = _Progress()
-_logged_warnings: set[str] = set()
+_warnings = LogOnce()
 
 
 def schedule(*, key: str, **options: Any) -> Callable[[Job], Job]:
@@ -151,8 +152,7 @@ def misplaced_job_warnings() -> Iterator[str]:
 
 def _log_misplaced_jobs() -> None:
     for warning in misplaced_job_warnings():
-        if warning not in _logged_warnings:
-            _logged_warnings.add(warning)
+        if _warnings.is_due(warning):
             log.warning("%s", warning)
 
 

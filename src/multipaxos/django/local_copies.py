@@ -1,12 +1,12 @@
 """A process's copies of the values that it has read. See :mod:`multipaxos.speed.local_copies`."""
 
-import os
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
 from multipaxos.system.change_table import Stamp
+from multipaxos.system.forking import check_for_fork, reset_after_fork
 
 Fetch: TypeAlias = Callable[[Sequence[bytes]], Sequence[bytes | None]]
 """Reads the values of keys from the cluster."""
@@ -33,7 +33,16 @@ class Copies:
     def __init__(self, fetch: Fetch, bytes_max: float) -> None:
         self._fetch = fetch
         self._bytes_max = bytes_max
-        self._forget_all()
+        self._copies: OrderedDict[tuple[bytes, ...], Copy] = OrderedDict()
+        self._bytes = 0
+        self._lock = threading.Lock()
+        reset_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Drop all copies, because another thread may have been changing them at the fork."""
+        self._copies = OrderedDict()
+        self._bytes = 0
+        self._lock = threading.Lock()
 
     def get_many(self, keys: Sequence[bytes], stamps: Sequence[Stamp]) -> Sequence[bytes | None]:
         """Return the values of *keys*, which have these *stamps* now."""
@@ -45,8 +54,7 @@ class Copies:
         return copy.values
 
     def _keep(self, keys: tuple[bytes, ...], copy: Copy) -> None:
-        if self._pid != os.getpid():
-            self._forget_all()  # Another thread may have been in this method at the fork.
+        check_for_fork()
         size = _size(keys, copy)
         # Waiting for the lock could deadlock a signal handler, and a copy is not needed.
         if size > self._bytes_max or not self._lock.acquire(blocking=False):
@@ -60,12 +68,6 @@ class Copies:
             self._bytes += size
         finally:
             self._lock.release()
-
-    def _forget_all(self) -> None:
-        self._copies: OrderedDict[tuple[bytes, ...], Copy] = OrderedDict()
-        self._bytes = 0
-        self._lock = threading.Lock()
-        self._pid = os.getpid()
 
 
 def _size(keys: Sequence[bytes], copy: Copy) -> int:

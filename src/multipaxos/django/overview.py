@@ -15,12 +15,12 @@ from multipaxos.health.alarms import alarm_sentences, warning_sentences
 from multipaxos.health.statuses import (
     StatusResponses,
     bytes_max,
-    format_size,
     newest_status,
     successful_statuses,
 )
 from multipaxos.recipes.scheduling.status import ScheduleStatus, read_schedules
 from multipaxos.system.clock import wall_milliseconds
+from multipaxos.units import format_size
 
 STATUS_SECONDS = 1.5
 SCHEDULES_SECONDS = 3.0

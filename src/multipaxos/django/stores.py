@@ -1,10 +1,8 @@
 """The app's stores, which join the cluster at their first use."""
 
-import os
 from asyncio import get_running_loop
 from contextlib import suppress
 from functools import cache
-from threading import RLock
 
 from django.core.exceptions import ImproperlyConfigured
 
@@ -18,6 +16,8 @@ from multipaxos.joining.api import ISOLATED_TIMEOUT_SECONDS, join, start_proxy, 
 from multipaxos.joining.settings import JoinSettings, is_isolated, read_settings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.forking import ForkSafeLock
+from multipaxos.system.log_once import LogOnce
 from multipaxos.system.threads import gevent_safe_sleep_function
 
 TIMEOUT_SECONDS = 5.0
@@ -28,8 +28,8 @@ START_POLL_SECONDS = 0.05
 
 _joined_stores: dict[str, Store] = {}
 """The store of each cluster. A parallel test worker leaves its parent's cluster."""
-_join_locks: dict[int, RLock] = {}
-"""A lock for each process, because the parent's lock may have been held at a fork."""
+_join_lock = ForkSafeLock()
+_event_loop_warning = LogOnce()
 
 
 def joined_store() -> Store:
@@ -37,7 +37,7 @@ def joined_store() -> Store:
     isolation.refuse_tests_on_real_data()
     if joined := _joined_stores.get(join_settings.isolated_directory):
         return joined
-    with _join_locks.setdefault(os.getpid(), RLock()):
+    with _join_lock:
         options.require_app()
         isolation.isolate_if_test_program()
         if join_settings.isolated_directory not in _joined_stores:
@@ -79,8 +79,12 @@ def await_start(joined: Store) -> Store:
 
 
 def _projects_store() -> Store:
-    if _is_in_event_loop():
-        _warn_once_of_event_loop()
+    if _is_in_event_loop() and _event_loop_warning.is_due():
+        log.warning(
+            "multipaxos.django.store was called from async code, and blocks the event loop "
+            "until the cluster answers. In an async view, call the store, its dicts and its "
+            "atomic functions through sync_to_async"
+        )
     return _started_store()
 
 
@@ -90,15 +94,6 @@ def _is_in_event_loop() -> bool:
     except RuntimeError:
         return False
     return True
-
-
-@cache
-def _warn_once_of_event_loop() -> None:
-    log.warning(
-        "multipaxos.django.store was called from async code, and blocks the event loop "
-        "until the cluster answers. In an async view, call the store, its dicts and its "
-        "atomic functions through sync_to_async"
-    )
 
 
 cluster = LazyStore(_started_store)

@@ -25,6 +25,7 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.proxy_connection import Pipeline
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.log_once import LogOnce
 from multipaxos.system.threads import gevent_safe_sleep_function, start_daemon
 
 CLAIM_SECONDS = 600
@@ -58,7 +59,7 @@ class Claim:
         self._database = database
         self._renewed_at = -inf
         """A forked child inherits this time, so a fork for each job costs no request."""
-        self._has_warned = False
+        self._refusals = LogOnce()
 
     @property
     def has_arrived(self) -> bool:
@@ -104,8 +105,7 @@ class Claim:
 
     def _warn_if_refused(self, error: Exception) -> None:
         """Warn of a full cluster. The supervisor and the proxy report an outage."""
-        if not self._has_warned and any(code in str(error) for code in ("OOM", "REFUSED")):
-            self._has_warned = True
+        if any(code in str(error) for code in ("OOM", "REFUSED")) and self._refusals.is_due():
             log.warning("database %d is not yet protected from eviction: %s", self._database, error)
 
 

@@ -20,6 +20,7 @@ from multipaxos.joining.ports import RELEASE_SECONDS, is_port_taken
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.log_once import LogOnce
 from multipaxos.system.native import native
 
 START_TIMEOUT_SECONDS = 20.0
@@ -42,7 +43,7 @@ class ProxySupervisor:
         self._is_enabled = False
         self._child_pid: int | None = None
         self._next_launch_at = -inf
-        self._last_logged_error = ""
+        self._errors = LogOnce()
 
     def start(self, settings: JoinSettings) -> None:
         """
@@ -108,6 +109,5 @@ class ProxySupervisor:
                 self._next_launch_at = boot_seconds() + RESTART_DELAY_SECONDS
                 self._child_pid = launch_proxy(settings)
         except OSError as error:
-            if str(error) != self._last_logged_error:
-                self._last_logged_error = str(error)
+            if self._errors.is_due(str(error)):
                 log.warning("this process cannot start the proxy of redis_url: %s", error)

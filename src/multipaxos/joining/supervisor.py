@@ -48,6 +48,7 @@ from multipaxos.joining.settings import CLUSTER_NAME, DISABLE_SERVER_VARIABLE, J
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.forking import reset_after_fork
+from multipaxos.system.log_once import LogOnce
 from multipaxos.system.native import native
 from multipaxos.system.threads import gevent_safe_sleep_function
 
@@ -104,7 +105,7 @@ class Supervisor:
         """This replica's entry, or why it has none; None while that is unknown."""
         self._problem = ""
         """Why this process starts no server."""
-        self._logged_messages: set[str] = set()
+        self._logged = LogOnce()
         """The lines that were logged since the server last ran steadily."""
         self._next_launch_check_at = -inf
         self._restart_delay_seconds = RESTART_DELAY_SECONDS
@@ -306,7 +307,7 @@ class Supervisor:
         is_stable = uptime_seconds > STABLE_UPTIME_SECONDS
         if is_stable and self._restart_delay_seconds > RESTART_DELAY_SECONDS:
             self._restart_delay_seconds = RESTART_DELAY_SECONDS
-            self._logged_messages = set()
+            self._logged.forget()
         is_warning_due = uptime_seconds > OUTDATED_SERVER_WARNING_SECONDS
         if is_warning_due and status.fingerprint != self._settings.fingerprint:
             message = (
@@ -371,8 +372,7 @@ class Supervisor:
 
         Pass *from_any_process* for a problem that the other processes may not see.
         """
-        if (self._is_log_forwarder or from_any_process) and message not in self._logged_messages:
-            self._logged_messages.add(message)
+        if (self._is_log_forwarder or from_any_process) and self._logged.is_due(message):
             log.log(level, "%s", message)
 
 

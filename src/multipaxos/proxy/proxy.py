@@ -29,6 +29,7 @@ from multipaxos.proxy.passwords import PasswordChecker
 from multipaxos.proxy.server_connection import Credentials, ProxyEnvironment
 from multipaxos.proxy.session import ProxyClientSession
 from multipaxos.runtime.node.internal_errors import InternalErrors
+from multipaxos.system.log_once import LogOnce
 from multipaxos.system.memory import CLIENTS_MEMORY_FRACTION, memory_limit_bytes
 
 LOGINS_MAX = 64
@@ -103,8 +104,7 @@ class Proxy(Factory):
         The reasons that were logged during the current outage. Once the proxy has logged that it is
         ready, this holds only None.
         """
-        self._logged_chain = ""
-        """The id of the last restored or recovered chain that was mentioned in the proxy's log."""
+        self._logged_chains = LogOnce()
         self._logged_obsolete_servers: set[str] = set()
         """The servers that were logged as still having an obsolete chain."""
         self._timer = Timeout()
@@ -239,9 +239,8 @@ class Proxy(Factory):
         log = self._environment.log
         successor = servers.successor
         obsolete = self.servers_on_obsolete_chain()
-        if successor is not None and successor.chain_id != self._logged_chain:
+        if successor is not None and self._logged_chains.is_due(successor.chain_id):
             chain = successor.chain_id
-            self._logged_chain = chain
             text = f"uses chain {chain}, which was restored or recovered from {successor.succeeds}"
             log.warning_event("chain", text, chain=chain)
             # The chain record is where clients remember successors on disk.

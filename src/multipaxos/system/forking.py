@@ -55,6 +55,30 @@ def check_for_fork() -> None:
                 _reset_all()
 
 
+class ForkSafeLock:
+    """A reentrant lock that is free in a forked child, whichever thread held it at the fork."""
+
+    def __init__(self) -> None:
+        reset_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Drop the parent's lock."""
+        vars(self).clear()
+
+    def __enter__(self) -> None:
+        check_for_fork()
+        self._lock().acquire()
+
+    def __exit__(self, *_: object) -> None:
+        with suppress(RuntimeError):  # This thread has forked meanwhile, and is in the child.
+            self._lock().release()
+
+    def _lock(self) -> threading.RLock:
+        # It is made at its first use, because gevent patches a worker only after the fork.
+        lock: threading.RLock = vars(self).setdefault("lock", threading.RLock())
+        return lock
+
+
 def release_descriptor(descriptor: int) -> None:
     """
     Point the inherited *descriptor* at the null device, keeping its number.

@@ -44,7 +44,7 @@ def outage():
     yield
     set_timeouts({WAIT_SECONDS_MAX})
     signal_server(signal.SIGCONT)
-    wait_until(lambda: not outages._silences)
+    wait_until(lambda: not outages._silence)
 """
 
 

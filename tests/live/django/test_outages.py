@@ -181,6 +181,6 @@ assert cache.add("a", 1)
 with patch.object(outages, "_probe", side_effect=[OSError] * 2 + [None] * 2):
     outages._answered_at = -1e9
     outages.record_timeout(1000, "no answer")
-    wait_until(lambda: not outages._silences)
+    wait_until(lambda: not outages._silence)
 assert cache.add("b", 1)
 """)

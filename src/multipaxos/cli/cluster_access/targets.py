@@ -43,6 +43,7 @@ from multipaxos.client.value import connect_pool
 from multipaxos.configuration.address import parse_address
 from multipaxos.configuration.config import Config
 from multipaxos.health.targets import Targets, TargetServer
+from multipaxos.system.log_once import LogOnce
 from multipaxos.trace import printable
 
 TIMEOUT_SECONDS = 5.0
@@ -152,7 +153,7 @@ class TargetServers(Targets):
         """Connect. After the timeout, warn once, and retry until *wait_seconds* have passed."""
         seconds = self.timeout_seconds
         deadline = time.monotonic() + wait_seconds
-        has_warned = False
+        warning = LogOnce()
         while True:
             try:
                 return replace(self, timeout_seconds=seconds).connect()
@@ -160,8 +161,7 @@ class TargetServers(Targets):
                 seconds = min(deadline - time.monotonic(), self.timeout_seconds)
                 if seconds <= 0:
                     raise
-                if not has_warned:
-                    has_warned = True
+                if warning.is_due():
                     click.echo(printable(f"waiting: no server answers yet: {error}"), err=True)
 
 

@@ -20,6 +20,7 @@ from multipaxos.health.statuses import (
     newest_status,
     successful_statuses,
 )
+from multipaxos.units import format_size
 from multipaxos.valkey.deletion_recovery import advice_from_notice
 from multipaxos.valkey.errors import FormatError
 from multipaxos.valkey.stored_format import (
@@ -31,7 +32,6 @@ from multipaxos.valkey.stored_format import (
     decode_report,
 )
 
-MIB = 2**20
 HEARTBEAT_SECONDS = 0.7
 """The primary rewrites the log head at least this often."""
 
@@ -76,13 +76,13 @@ def describe_valkey(valkey: Mapping[str, Any]) -> Iterator[str]:
         yield f"{name}: {valkey['damage']}"
         return
     if "log_bytes" not in valkey:
-        size = _format_size(valkey["bytes"])
+        size = format_size(valkey["bytes"])
         yield f"{name}: {size}; its keys cannot be read now, or by this user"
         return
     free_bytes = valkey["room_bytes"]
-    free_space = "no quota" if free_bytes is None else f"room for {_format_size(free_bytes)} more"
-    snapshot = _format_size(valkey["snapshot_bytes"])
-    log = _format_size(valkey["log_bytes"])
+    free_space = "no quota" if free_bytes is None else f"room for {format_size(free_bytes)} more"
+    snapshot = format_size(valkey["snapshot_bytes"])
+    log = format_size(valkey["log_bytes"])
     yield f"{name}: snapshot {snapshot}, log {log}, {free_space}"
     if "keepers" in valkey and not any(keeper["is_primary"] for keeper in valkey["keepers"]):
         yield "  no primary"
@@ -131,7 +131,3 @@ def _read_valkey_status(
         keepers.append(asdict(primary_report) | {"is_primary": True})
     keepers += [asdict(report) for _, report in sorted(reports.items()) if not report.is_primary]
     return quota_usage(head, space) | {"keepers": keepers}
-
-
-def _format_size(count: int) -> str:
-    return f"{count / MIB:,.1f} MiB"

@@ -10,7 +10,6 @@ until the first recovery or restore.
 import json
 import os
 from collections.abc import Callable, Iterable, Mapping
-from functools import cache
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, TypeAlias, TypeVar
@@ -19,6 +18,7 @@ from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.configuration.address import Address
 from multipaxos.system.files import atomic_file, make_directory
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.log_once import LogOnce
 
 T = TypeVar("T")
 
@@ -28,6 +28,8 @@ CHAINS_MAX = 64
 
 SuccessorAddresses: TypeAlias = Mapping[SuccessorChain, frozenset[str]]
 """Successors, each with the client addresses of its cluster."""
+
+_warnings = LogOnce()
 
 
 class ChainRecord:
@@ -223,13 +225,13 @@ def _read_json(path: Path, convert: Callable[[Any], T]) -> T | None:
     return None
 
 
-@cache
 def _warn_once(path: Path, reason: str) -> None:
-    log.warning(
-        "Cannot read %s: %s. Without it, this client may use a chain that was given up.",
-        path,
-        reason,
-    )
+    if _warnings.is_due((path, reason)):
+        log.warning(
+            "Cannot read %s: %s. Without it, this client may use a chain that was given up.",
+            path,
+            reason,
+        )
 
 
 def _user_state_path(cluster_identifier: str) -> Path | None:

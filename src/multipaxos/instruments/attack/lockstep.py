@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from multipaxos.instruments.attack.cluster import Checker, Cluster, Node, init_line, initialize
-from multipaxos.instruments.attack.process import MIB, NodeProcess, Program
+from multipaxos.instruments.attack.process import NodeProcess, Program
 from multipaxos.instruments.attack.protocol import (
     HARNESS_NAME,
     PROTOCOL,
@@ -25,6 +25,7 @@ from multipaxos.instruments.attack.protocol import (
 from multipaxos.instruments.attack.services import Services
 from multipaxos.instruments.attack.steps import Action, Event, ScheduleStep, Setup
 from multipaxos.instruments.simulation.random_source import RandomSource
+from multipaxos.units import MIB
 
 CLOCK_OFFSET_SECONDS_MAX = 100
 REUSED_LOG_BYTES_MAX = 8 * MIB

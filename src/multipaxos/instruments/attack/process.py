@@ -38,11 +38,11 @@ from multipaxos.instruments.attack.protocol import (
     describe_output,
 )
 from multipaxos.trace import printable
+from multipaxos.units import MIB
 
 TIMEOUT_SECONDS = 10.0
 TICK_SECONDS = 0.1
 FINAL_OUTPUT_SECONDS = 1.0
-MIB = 2**20
 LINE_BYTES_MAX = 4 * MIB
 OUTPUT_LINES_MAX = 20_000
 """The most lines that a process may print without being sent anything."""

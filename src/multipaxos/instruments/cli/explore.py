@@ -57,6 +57,7 @@ from multipaxos.instruments.simulation.campaigns.workers import WorkerLostError
 from multipaxos.trace import write_trace
 from multipaxos.trace.colours import AMBER, GREEN, RED
 from multipaxos.trace.descriptions.values import pluralize
+from multipaxos.units import format_size
 
 JOBS_MAX = 64
 STATES_MAX = 999_999_999
@@ -257,7 +258,7 @@ def _explore(case: ExplorationCase, *, jobs: int, states_max: int | None) -> Exp
     def show_progress(progress: Progress) -> None:
         line.update(
             f"{progress.states:,} states, depth {progress.depth}, "
-            f"{progress.states_per_second:,.0f} states/s, {progress.memory_bytes / 1e6:,.0f} MB"
+            f"{progress.states_per_second:,.0f} states/s, {format_size(progress.memory_bytes)}"
         )
 
     try:

@@ -52,6 +52,7 @@ from multipaxos.instruments.simulation.statistics import (
 )
 from multipaxos.trace.colours import AMBER, GREEN, RED
 from multipaxos.trace.descriptions.values import pluralize
+from multipaxos.units import format_duration
 
 IN_PROCESS_RUNS = 5
 """With an injected bug, the number of runs to try before worker processes are started."""
@@ -295,14 +296,6 @@ def _table_row(name: str, statistics: Statistics) -> list[str]:
         f"{statistics.wasted_rounds:,}",
         format_duration(statistics.seconds),
     ]
-
-
-def format_duration(seconds: float) -> str:
-    """Return *seconds* in a unit that suits the length."""
-    for unit, size in (("days", 86_400), ("h", 3_600), ("min", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.1f} {unit}"
-    return f"{seconds:.1f} s"
 
 
 def _print_event_coverage(printer: Printer, plan: CampaignPlan, total: Statistics) -> bool:

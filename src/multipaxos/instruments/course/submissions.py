@@ -23,8 +23,8 @@ from multipaxos.instruments.course.starter import (
     is_unmodified_starter,
     student_sources,
 )
+from multipaxos.units import MIB
 
-MIB = 2**20
 SUBMISSION_BYTES_MAX = 50 * MIB
 SUBMISSION_FILES_MAX = 2000
 ARCHIVES_BYTES_MAX = 500 * MIB

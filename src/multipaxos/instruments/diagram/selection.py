@@ -19,6 +19,7 @@ from multipaxos.instruments.diagram.steps import (
     Scene,
 )
 from multipaxos.trace.descriptions.values import join_with_and
+from multipaxos.units import format_duration
 
 COLLAPSED_MESSAGES_MIN = 4
 """The minimum number of consecutive routine or repeated messages that are collapsed."""
@@ -300,7 +301,7 @@ def _summarize(skipped: Sequence[DiagramStep], *, is_untimed: bool) -> Iterable[
     lost_suffix = f" ({lost} lost)" if lost else ""
     label = f"{len(arrows)} messages of {purposes}{lost_suffix}{SUMMARY_SUFFIX}"
     if not is_untimed and last.seconds > first.seconds:
-        label = f"{_format_duration(last.seconds - first.seconds)}: {label}"
+        label = f"{format_duration(last.seconds - first.seconds)}: {label}"
     return [
         Banner(
             seconds=first.seconds,
@@ -312,10 +313,3 @@ def _summarize(skipped: Sequence[DiagramStep], *, is_untimed: bool) -> Iterable[
             kind=BannerKind.SKIPPED,
         )
     ]
-
-
-def _format_duration(seconds: float) -> str:
-    if seconds >= 1:
-        return f"{seconds:.1f} s"
-    milliseconds = seconds * 1000
-    return f"{milliseconds:.0f} ms" if milliseconds >= 1 else f"{milliseconds:.1f} ms"

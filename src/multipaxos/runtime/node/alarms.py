@@ -16,6 +16,7 @@ from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, DiskSpace, Health,
 from multipaxos.runtime.node.status import database_sizes, phase
 from multipaxos.runtime.peers.receiving import DropReason
 from multipaxos.strategies.comparison import differing_peers
+from multipaxos.units import format_size
 
 BEHIND_SECONDS = 60.0
 """How long a server may lag behind its peers before that is an alarm."""
@@ -131,12 +132,8 @@ def active_alarms(
     yield from _state_size_alarms(replica, state_bytes_max)
     space = disk_space_at(state_path)
     if space is not None and is_nearly_full(space):
-        free_gb = space.free_bytes / 1e9
-        state_gb = space.state_bytes / 1e9
-        yield (
-            "MultipaxosDiskNearlyFull",
-            f"has {free_gb:.1f} GB of disk left, and a state of {state_gb:.1f} GB",
-        )
+        free, state = format_size(space.free_bytes), format_size(space.state_bytes)
+        yield "MultipaxosDiskNearlyFull", f"has {free} of disk left, and a state of {state}"
 
 
 def _blocked_tcp_alarms(ports: Mapping[str, int]) -> Iterator[tuple[str, str]]:
@@ -148,15 +145,14 @@ def _blocked_tcp_alarms(ports: Mapping[str, int]) -> Iterator[tuple[str, str]]:
 
 def _state_size_alarms(replica: BaseReplicatedValue, bytes_max: int) -> Iterator[tuple[str, str]]:
     # tally() measures the state.
-    used_mib = replica.snapshot.tally().bytes / MIB
+    used_bytes = replica.snapshot.tally().bytes
+    used = format_size(used_bytes)
     quota_mib = quota_mib_of(replica.snapshot.charter)
-    if quota_mib and used_mib > NEARLY_FULL_FRACTION * quota_mib:
-        description = f"has a state of {used_mib:.1f} MiB, and a quota of {quota_mib} MiB"
+    if quota_mib and used_bytes > NEARLY_FULL_FRACTION * quota_mib * MIB:
+        description = f"has a state of {used}, and a quota of {quota_mib} MiB"
         yield "MultipaxosQuotaNearlyReached", description + _describe_largest_database(replica)
-    if used_mib > NEARLY_FULL_FRACTION * bytes_max / MIB:
-        description = (
-            f"has a state of {used_mib:.1f} MiB, and memory for one of {bytes_max // MIB} MiB"
-        )
+    if used_bytes > NEARLY_FULL_FRACTION * bytes_max:
+        description = f"has a state of {used}, and memory for one of {format_size(bytes_max)}"
         yield "MultipaxosMemoryNearlyFull", description + _describe_largest_database(replica)
 
 
@@ -165,7 +161,7 @@ def _describe_largest_database(replica: BaseReplicatedValue) -> str:
     if not sizes:
         return ""
     largest = max(sizes, key=lambda number: sizes[number])
-    return f"; database {largest} is the largest, with {sizes[largest] / MIB:.1f} MiB"
+    return f"; database {largest} is the largest, with {format_size(sizes[largest])}"
 
 
 def _slow_save_alarms(counts_by_is_slow: Mapping[bool, int]) -> Iterator[tuple[str, str]]:

@@ -8,6 +8,7 @@ from traceback import walk_tb
 from multipaxos.machines import internal_errors
 from multipaxos.machines.guard import format_traceback
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.log_once import LogOnce
 
 ALARM_SECONDS = 900
 """How long after the newest internal error the operator is still alerted to it."""
@@ -35,8 +36,7 @@ class InternalErrors:
         self._uid = uid
         self._now = now
         self._last_error_at = -inf
-        self._logged_at: dict[object, float] = {}
-        """Maps an exception type and the line that raised it to the time it was last logged."""
+        self._logged = LogOnce(REPEAT_SECONDS, now)
         self._lock = Lock()
 
     @property
@@ -58,10 +58,9 @@ class InternalErrors:
         origin = type(error), *lines[-1:]
         with self._lock:
             self.count += 1
-            self._last_error_at = now = self._now()
-            if now - self._logged_at.get(origin, -inf) < REPEAT_SECONDS:
+            self._last_error_at = self._now()
+            if not self._logged.is_due(origin):
                 return
-            self._logged_at[origin] = now
         traceback_lines = format_traceback(error).splitlines()
         traceback = "\n".join(line[:LINE_CHARACTERS_MAX] for line in traceback_lines)
         text = "has failed a request because of a bug in multipaxos; please report it"

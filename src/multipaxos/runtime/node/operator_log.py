@@ -11,13 +11,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
-from math import inf
 
 from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.successor_chains import predecessor_of
 from multipaxos.machines.charter import Charter
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.log_once import LogOnce
 from multipaxos.trace import printable
 
 LOGGER = logging.getLogger("multipaxos")
@@ -58,7 +58,7 @@ class OperatorLog:
         """
         self._alarms: set[str] = set()
         self._releases: dict[str, int] = {}
-        self._slow_logged_at = -inf
+        self._slow_warnings = LogOnce(SLOW_SAVE_LOG_INTERVAL_SECONDS, self._now)
         self._slow_saves = 0
         """The number of slow saves since the last one that was logged."""
 
@@ -188,13 +188,12 @@ class OperatorLog:
     def report_slow_save(self, seconds: float) -> None:
         """Log a slow save that took *seconds*, unless another was logged just now."""
         self._slow_saves += 1
-        if self._now() - self._slow_logged_at >= SLOW_SAVE_LOG_INTERVAL_SECONDS:
+        if self._slow_warnings.is_due():
             unlogged_count = self._slow_saves - 1
             text = f"has a slow disk: a save took {seconds:.1f} s"
             if unlogged_count:
                 text += f", and {unlogged_count} more were slow since the last such line"
             self.warning_event("slow disk", text, seconds=round(seconds, 3))
-            self._slow_logged_at = self._now()
             self._slow_saves = 0
 
     def _log_master(self, lease_seconds: float | None) -> None:

@@ -18,6 +18,7 @@ from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.receiving import DropReason
 from multipaxos.runtime.peers.removal_notices import build_notice, sign_notice
 from multipaxos.runtime.peers.resolver import SocketAddress
+from multipaxos.system.log_once import LogOnce
 
 REFUSALS_OF_FORMER_SERVERS = frozenset(
     {DropReason.DECRYPTION_FAILED, DropReason.WRONG_ADDRESS, DropReason.OTHER_RECEIVER}
@@ -63,8 +64,7 @@ class RemovalNotifier:
         self._connectivity = connectivity
         self._replied_to: set[SocketAddress] = set()
         """The addresses that were sent a removal notice as a reply since :meth:`poll` last ran."""
-        self._last_warning = ""
-        """The last warning, which is not repeated."""
+        self._warnings = LogOnce()
 
     def on_message_refused(self, refusal: DropReason, source: SocketAddress) -> None:
         """Send a removal notice to *source* if *refusal* suggests that it is a former member."""
@@ -90,8 +90,7 @@ class RemovalNotifier:
         try:
             address_book.set_former_members(tuple(read_former_servers(self._config.path)))
         except ConfigError as error:
-            if str(error) != self._last_warning:
-                self._last_warning = str(error)
+            if self._warnings.is_due(str(error)):
                 self._warn(f"keeps its list of former servers: {error}")
         for address in address_book.former_destinations():
             self._send_notice(address)

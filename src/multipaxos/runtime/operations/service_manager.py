@@ -11,6 +11,7 @@ from time import sleep
 
 from multipaxos.loop.reactor import Scheduler
 from multipaxos.runtime.node.node import Node
+from multipaxos.system.log_once import LogOnce
 from multipaxos.trace import printable
 
 CHECK_SECONDS = 1.0
@@ -71,8 +72,7 @@ class ServiceManager:
         self._alarms = ""
         self._checks = 0
         """The number of consecutive status checks that have found the server ready."""
-        self._has_warned = False
-        """Whether a failure to notify the manager has been logged."""
+        self._failures = LogOnce()
 
     @property
     def is_present(self) -> bool:
@@ -167,8 +167,7 @@ class ServiceManager:
         except BlockingIOError:
             return False
         except OSError as error:
-            if not self._has_warned:
-                self._has_warned = True
+            if self._failures.is_due():
                 self._warn(
                     "cannot notify the service manager: "
                     f"NOTIFY_SOCKET is {self._address}, {error.strerror or error}"

@@ -27,6 +27,7 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.pem import read_certificate_and_key, read_certificates
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.loop.reactor import Scheduler, Timeout
+from multipaxos.system.log_once import LogOnce
 
 CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 """The ciphers for TLS 1.2: only those with forward secrecy."""
@@ -57,8 +58,7 @@ class ServerCertificate:
         """The OpenSSL context with the newest usable certificate, and that certificate's expiry."""
         self.reload_error = ""
         """Why the newest files are not in use; empty if they are."""
-        self._warned_days_left: int | None = None
-        """How many days the certificate had left when the server last warned of its expiry."""
+        self._expiry_warnings = LogOnce()
         self._next_check = Timeout()
 
     def start(self, clock: Scheduler) -> None:
@@ -91,9 +91,8 @@ class ServerCertificate:
             self._reload()
         days_left = (self.expires_at - self._now()).days
         if self.expires_at - self._now() > EXPIRY_WARNING_PERIOD:
-            self._warned_days_left = None
-        elif days_left != self._warned_days_left:
-            self._warned_days_left = days_left
+            self._expiry_warnings.forget()
+        elif self._expiry_warnings.is_due(days_left):
             self._warn(f"{_describe_expiry(self.expires_at, self._now())}: renew it")
 
     def _reload(self) -> None:

@@ -24,7 +24,6 @@ from multipaxos.trace.descriptions.values import (
     describe_link_range,
     describe_result,
     describe_value,
-    format_duration,
     format_name,
     format_proposal,
     join_names,
@@ -35,6 +34,7 @@ from multipaxos.trace.descriptions.values import (
     truncate,
 )
 from multipaxos.trace.events import TraceEvent
+from multipaxos.units import format_duration
 
 REASON_LENGTH_MAX = 200
 PAIRS_MAX = NAMES_MAX * (NAMES_MAX - 1)

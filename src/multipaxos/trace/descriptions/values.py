@@ -309,13 +309,6 @@ def describe_call(fields: Mapping[str, Any], *, length_max: int = VALUE_LENGTH_M
     return truncate(description, LINK_LENGTH_MAX)
 
 
-def format_duration(seconds: float) -> str:
-    """Format a duration: ``5.0 ms``, ``9.80 s``."""
-    if abs(seconds) < 1:
-        return f"{seconds * 1000:.1f} ms"
-    return f"{seconds:.2f} s"
-
-
 def safe_text(raw: object, length_max: int = SENTENCE_LENGTH_MAX) -> str:
     """Return text from a trace, escaped and truncated."""
     return printable(str(raw), length_max=length_max)

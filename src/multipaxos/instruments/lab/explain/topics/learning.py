@@ -23,6 +23,7 @@ from multipaxos.trace.descriptions.values import (
     request_name,
     safe_text,
 )
+from multipaxos.units import format_duration
 
 _BASE = "multipaxos.chain.replicated_value:BaseReplicatedValue"
 
@@ -259,7 +260,7 @@ def _describe_earlier_choice(context: EventContext, link: int) -> str:
     chosen_event = context.causes.events[chosen[0].place]
     elapsed_seconds = context.event.seconds - chosen_event.seconds
     if elapsed_seconds > 0:
-        return f" It was chosen {elapsed_seconds * 1000:.1f} ms earlier."
+        return f" It was chosen {format_duration(elapsed_seconds)} earlier."
     return ""
 
 

@@ -14,8 +14,9 @@ from multipaxos.instruments.invariants.names import (
 from multipaxos.instruments.lab.explain.bug_rules import RULE_BROKEN_MARKER
 from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.trace.descriptions.values import format_duration, format_name, request_name
+from multipaxos.trace.descriptions.values import format_name, request_name
 from multipaxos.trace.plain import master_elected_by
+from multipaxos.units import format_duration
 
 RECENT_CHOICES = 64
 """The number of recently chosen values to search for a bid."""

@@ -15,12 +15,12 @@ from multipaxos.trace.descriptions.values import (
     NO_PROPOSAL,
     describe_acceptance,
     describe_call,
-    format_duration,
     format_name,
     format_proposal,
     join_with_and,
     safe_text,
 )
+from multipaxos.units import format_duration
 
 _DRIVER = "multipaxos.runtime.driver:Driver"
 

@@ -29,13 +29,13 @@ from multipaxos.trace.descriptions.values import (
     NO_PROPOSAL,
     describe_acceptance,
     describe_value,
-    format_duration,
     format_name,
     format_proposal,
     join_names,
     join_names_with_has_or_have,
     pluralize,
 )
+from multipaxos.units import format_duration
 
 DOUBLINGS_MAX = 64
 """Enough doublings to reach the longest backoff window from any start."""

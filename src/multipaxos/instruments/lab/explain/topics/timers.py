@@ -4,7 +4,8 @@ from collections.abc import Mapping
 
 from multipaxos.composition import TIMERS
 from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
-from multipaxos.trace.descriptions.values import format_duration, format_name, format_proposal
+from multipaxos.trace.descriptions.values import format_name, format_proposal
+from multipaxos.units import format_duration
 
 _PURPOSES: Mapping[str, tuple[str, str]] = {
     "retransmit": ("retransmission", "to ask again if no quorum has answered by then"),
