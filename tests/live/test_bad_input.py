@@ -117,7 +117,7 @@ def test_control_characters_are_stored_unchanged_and_logged_escaped(cluster: Liv
     "request_bytes",
     [
         b"*2\r\n$3\r\nSET\r\n$5\r\nhal",
-        b"*2\r\n$3\r\nSET\r\n$5\r\nwhole\r\n",
+        b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$5\r\nwhole\r\n",
         b"*6\r\n$10\r\nMULTIPAXOS\r\n$7\r\nPROPOSE\r\n$1\r\nc\r\n$1\r\n1\r\n$1\r\n0\r\n$3\r\nGET\r\n"
         * 50,
         b"*1000000000\r\n$1\r\n",

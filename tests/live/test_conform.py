@@ -166,7 +166,9 @@ def send_pipelines(cluster: LiveCluster, uid: str, number: int) -> None:
         received = connection.makefile("rb")
         for iteration in range(10):
             value = f"{number}-{iteration}"
-            connection.sendall(f"SET {value}\r\nGET\r\nCAS {value} {value}!\r\nGET\r\n".encode())
+            connection.sendall(
+                f"SET '' {value}\r\nGET\r\nCAS '' {value} {value}!\r\nGET\r\n".encode()
+            )
             replies = [received.readline() for _ in range(6)]
             assert replies[0] == replies[3] == b"+OK\r\n", replies
             assert replies[2] == f"{value}\r\n".encode()

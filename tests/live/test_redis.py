@@ -187,7 +187,7 @@ def test_redis_cli_shows_info_and_role(register_cluster: LiveCluster) -> None:
 
 @needs_redis_tools
 def test_redis_cli_takes_lines_from_a_pipe(register_cluster: LiveCluster) -> None:
-    stdin = 'SET "a \\"quoted\\" word"\nGET\nPING\n'
+    stdin = 'SET "" "a \\"quoted\\" word"\nGET\nPING\n'
 
     output = run_redis_tool(register_cluster, "redis-cli", stdin=stdin, uid="B")
     assert output == 'OK\na "quoted" word\nPONG\n'
@@ -519,7 +519,7 @@ def test_retries_without_a_majority_do_not_pile_up(unpipelined_cluster: LiveClus
 
 def test_an_http_request_is_cut_off(register_cluster: LiveCluster) -> None:
     """A web page can make a browser post a body that contains commands."""
-    http_request = b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET stolen\r\n"
+    http_request = b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET stolen yes\r\n"
     with open_socket(register_cluster, "A") as browser:
         browser.sendall(http_request)
 
