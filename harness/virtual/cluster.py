@@ -177,7 +177,7 @@ class Cluster:
     def run_until_serving(self) -> None:
         """Wait until the servers that can be reached are ready, with a master if they elect one."""
         reachable = [server for uid, server in self.servers.items() if uid not in self.cut_off]
-        self.run_until(lambda: all(server.why_not_ready() is None for server in reachable))
+        self.run_until(lambda: all(map(_is_ready_or_held, reachable)))
         self.run_until(lambda: self.master or not self.has_master)
         self.run()
 
@@ -309,3 +309,8 @@ class Cluster:
         if not isinstance(envelope.message, KnownCommands | Subscribers):
             server.last_heard[envelope.sender] = self.reactor.seconds()
             server.driver.receive(envelope)
+
+
+def _is_ready_or_held(server: Server) -> bool:
+    reason = server.why_not_ready()
+    return reason is None or (server.replica.holds_version and "upgrade finish" in reason)

@@ -25,7 +25,7 @@ from multipaxos.cli.deployment import checks, install
 from multipaxos.client import NotReachableError
 from multipaxos.configuration import certificates
 from multipaxos.health.statuses import StatusResponses
-from multipaxos.machines.versions.definitions import NEWEST_VERSION
+from multipaxos.machines.version_gates import NEWEST_VERSION
 from multipaxos.runtime.node.operator_log import release
 
 # -- order of restarts -----------------------------------------------------------------------------

@@ -32,7 +32,7 @@ from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import PackedText, unpack
 from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.state_machine import Command, Result, State, changes_of
-from multipaxos.machines.versions.definitions import NEWEST_VERSION
+from multipaxos.machines.version_gates import NEWEST_VERSION
 from multipaxos.speed.transfer import characters_of_state
 
 TEXT = "x" * 600 + "\N{GRINNING FACE}"

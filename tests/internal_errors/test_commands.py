@@ -42,7 +42,7 @@ from multipaxos.machines.pipelines import (
     pack_script_effects,
 )
 from multipaxos.machines.state_machine import Command, CommandFailedError, Failure
-from multipaxos.machines.versions.definitions import NEWEST_VERSION
+from multipaxos.machines.version_gates import NEWEST_VERSION
 
 MACHINE = find_machine("dictionary")  # The key-value state machine.
 # Leave out the commands that the client connection handles itself.

@@ -26,7 +26,7 @@ from tests.live.test_proxy import NO_RETRY_OPTIONS
 
 from multipaxos import connect
 from multipaxos.instruments.cli.server_harness import ServerProcess, wait_until
-from multipaxos.machines.versions.definitions import NEWEST_VERSION
+from multipaxos.machines.version_gates import NEWEST_VERSION
 from multipaxos.recipes import Lock, Session
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.

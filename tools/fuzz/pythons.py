@@ -29,7 +29,7 @@ from multipaxos.machines.keyspace.lock_records import legacy_lock_value
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.pipelines import pack_conditional_transaction, pack_pipeline
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.versions.definitions import NEWEST_VERSION
+from multipaxos.machines.version_gates import NEWEST_VERSION
 
 ROOT = Path(__file__).parents[2]
 LINKS_PER_CHAIN = 150

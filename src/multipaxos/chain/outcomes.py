@@ -36,7 +36,7 @@ class Chosen:
 
 
 class Code(StrEnum):
-    """An error code that clients act on. Clients up to release 0.4 parse the reason instead."""
+    """An error code that clients act on."""
 
     BUSY = "BUSY"
     """The server is overloaded, or not ready for this yet: try again after a pause."""

@@ -107,7 +107,7 @@ def _parse_name(text: str, option_name: str) -> str:
     "--lease-reads",
     is_flag=True,
     help="Answer reads without asking the cluster. This relies on the rates of the keepers' "
-    "clocks, and needs release 0.9.0 on all keepers.",
+    "clocks.",
 )
 @option("--certificate", metavar="FILE", type=FILE, help="Accept only TLS clients.")
 @option("--certificate-key", metavar="FILE", type=FILE, help="The key, if it has its own file.")

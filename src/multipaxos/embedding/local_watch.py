@@ -21,7 +21,6 @@ from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.state_machine import apply_safely
 from multipaxos.machines.texts import from_python_string, to_python_strings
-from multipaxos.machines.versions.conversions import downgrade_command, output_in_newest_format
 from multipaxos.runtime.node.change_log import (
     ChangePosition,
     ChangesMissingError,
@@ -166,9 +165,7 @@ def _current_value(replica: BaseReplicatedValue, key: str | None) -> Any:
         machine = replica.machine
         # Our GET without a key reads a single value that is stored apart from all keys.
         read = ("GET",) if key is None else ("GET", key)
-        # The cluster may run an older version of the state machine, with another encoding.
-        _, result = apply_safely(machine, state, downgrade_command(machine, read))
-        value = output_in_newest_format(machine, result)
+        _, value = apply_safely(machine, state, read)
         return value if isinstance(value, str) else None
     if key is not None:
         return unpack(state.get(key)) if isinstance(state, Map) else None

@@ -10,7 +10,7 @@ from typing_extensions import override
 from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.maps import Map
-from multipaxos.machines.versions.definitions import NEWEST_VERSION
+from multipaxos.machines.version_gates import NEWEST_VERSION
 
 
 class Dictionary(KeyedMachine):

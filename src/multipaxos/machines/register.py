@@ -22,7 +22,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
 )
 from multipaxos.machines.texts import as_text
-from multipaxos.machines.versions.definitions import NEWEST_VERSION
+from multipaxos.machines.version_gates import NEWEST_VERSION
 
 
 class FirstRegister(StateMachine):

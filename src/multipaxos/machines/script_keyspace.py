@@ -34,13 +34,8 @@ from multipaxos.machines.keyspace.quota import SizedState
 from multipaxos.machines.keyspace.valkey_index import FLUSH_WOULD_ERASE_VALKEY
 from multipaxos.machines.maps import root_nodes
 from multipaxos.machines.packed_text import StoredText
-from multipaxos.machines.pipelines import (
-    supports_fingerprints,
-    supports_script_effects,
-)
-from multipaxos.machines.state_machine import Command, CommandFailedError, Failure, Result, State
+from multipaxos.machines.state_machine import Command, Failure, Result, State
 from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
-from multipaxos.machines.versions.conversions import downgrade_command, output_in_newest_format
 
 UNMERGED_WRITES_MAX = 1000
 """
@@ -62,7 +57,6 @@ That form includes the exact expiry time, which a write may compute from the clo
 calls one of these commands after a write is treated as having read the clock.
 """
 
-NOT_UPGRADED = "ERR a script cannot look at all keys until all servers are upgraded"
 
 FindChangedKeys: TypeAlias = Callable[[Entries, Entries], Iterable[str]]
 """
@@ -97,28 +91,22 @@ class ScriptKeyspace(Keyspace):
         """The script's reads that depend on more than the value of one key, such as DBSIZE."""
         self._write_costs: list[int | None] = []
         """The estimated nanoseconds for each command in ``writes``; None for one that failed."""
-        self._supports_effects = supports_script_effects(machine)
-        """Whether the machine is of version 7 or later, so that commands need no conversion."""
+        # The servers apply the writes without limits, so only the limit on memory holds here.
         self.cost_max = inf
-        if self._supports_effects:
-            # The servers apply the writes without limits, so those of the newest version hold here.
-            self.command_cost_max = inf
-            self.memory_bytes_max = COMMAND_MEMORY_BYTES_MAX
+        self.command_cost_max = inf
+        self.memory_bytes_max = COMMAND_MEMORY_BYTES_MAX
 
     def apply(self, command: Command) -> Result:
         """Run *command*, and return its result."""
         machine = self.machine
         cost_before = self.total_cost
-        # In old versions, a flush would erase the data that Valkey servers persist in this cluster.
+        # A peer of release 0.14.0 still serves old versions, and forwards its scripts. In those
+        # versions, a flush would erase the data that Valkey servers persist in this cluster.
         is_flush_safe = self.encoding.flush_preserves_valkeys
         if not is_flush_safe and machine.erases_valkey(self.before, [command]):
             return Failure(f"ERR {FLUSH_WOULD_ERASE_VALKEY}")
-        if self._supports_effects:
-            self.memory_bytes = 0
-            result = machine.run_command(self, command)
-        else:
-            old_result = machine.run_command(self, downgrade_command(machine, command))
-            result = output_in_newest_format(machine, old_result)
+        self.memory_bytes = 0
+        result = machine.run_command(self, command)
         if command[0] in STORAGE_DEPENDENT_READS and self.writes:
             self.reads_time = True
         has_failed = type(result) is Failure
@@ -139,7 +127,7 @@ class ScriptKeyspace(Keyspace):
             branches.pop()
 
     def _is_invalid(self, command: Command) -> bool:
-        return self.machine.refusal(downgrade_command(self.machine, command)) is not None
+        return self.machine.refusal(command) is not None
 
     def merged_writes(self) -> tuple[list[Command], int]:
         """
@@ -218,10 +206,6 @@ class ScriptKeyspace(Keyspace):
             )
         )
 
-    def read_original_state(self, read: Command) -> Result:
-        """Run the command *read* on the state from before the script, and return its result."""
-        return self.machine.apply(self.before.state, read)[1]
-
     # -- overrides that record what commands read --------------------------------------------------
 
     @override
@@ -283,9 +267,6 @@ class ScriptKeyspace(Keyspace):
         return super().matching_keys(pattern, checksum_range)
 
     def _record_predicate_read(self, read: Command) -> None:
-        # Such a read is validated later by a hash of its result, which old versions cannot do.
-        if not supports_fingerprints(self.machine):
-            raise CommandFailedError(NOT_UPGRADED)
         self.predicate_reads.add(append_database(read, self.database))
 
 

@@ -7,6 +7,10 @@ Changes to individual commands are in :mod:`.keyspace.encodings` and :mod:`.vers
 
 from typing import Final
 
+NEWEST_VERSION: Final = 11
+OLDEST_SERVED_VERSION: Final = 11
+"""Earlier versions only replay stored links. Release 0.10.0 introduced this version."""
+
 
 class SinceVersion:
     """The first version with each feature, as in ``machine.version >= SinceVersion.DATABASES``."""

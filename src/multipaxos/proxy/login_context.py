@@ -23,7 +23,7 @@ from multipaxos.front_end.commands.actions import (
     ReadStale,
 )
 from multipaxos.front_end.commands.proxy_protocol import (
-    NOT_UPGRADED,
+    UNSERVED_MACHINE,
     Named,
     ProxyMessage,
     Sources,
@@ -48,7 +48,7 @@ from multipaxos.machines.pipelines import SCRIPT, commands_of
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
-from multipaxos.machines.versions.definitions import NEWEST_VERSION
+from multipaxos.machines.version_gates import NEWEST_VERSION
 from multipaxos.proxy.blocking_commands import ProxyBlockedClients
 from multipaxos.proxy.pubsub_feed import PubSubFeed
 from multipaxos.proxy.requests import ProxyRequests
@@ -347,7 +347,7 @@ class LoginContext:
         ):
             self._replace_login(UNAUTHENTICATED)
         # Stop waiting also if the cluster's release is too old to support proxies.
-        if self.login is not None or self.upstream.why_unavailable == NOT_UPGRADED:
+        if self.login is not None or self.upstream.why_unavailable == UNSERVED_MACHINE:
             while self.login_callbacks:
                 next(iter(self.login_callbacks))()
 

@@ -10,12 +10,10 @@ from msgspec import DecodeError, msgpack
 
 from multipaxos.client.errors import ProtocolError
 from multipaxos.client.member_list import parse_member_list
-from multipaxos.client.protocol.error_messages import ErrorKind, classify_error
 from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Servers
 from multipaxos.client.sessions.session import BYTES_PER_SECOND_MIN
 from multipaxos.client.wire import encode_resp
 from multipaxos.front_end.commands.proxy_protocol import (
-    NOT_UPGRADED,
     PROXY_REQUEST_PREFIX,
     Answer,
     Ping,
@@ -258,8 +256,6 @@ class ServerConnection:
             # REST_SECONDS_MAX is the client library's longest backoff between retries.
             backoff_seconds = LOGIN_RETRY_SECONDS if self.is_login_refused else REST_SECONDS_MAX
             self._next_ping_at += backoff_seconds
-        if classify_error(why) is ErrorKind.UNKNOWN_SUBCOMMAND:
-            why = NOT_UPGRADED  # The server's release is too old to serve a proxy.
         self.close(why)
         self._on_change()
 

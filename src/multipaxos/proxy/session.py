@@ -22,7 +22,6 @@ from multipaxos.front_end.commands.actions import (
     SetClientState,
     StreamKeyChanges,
     Subscribe,
-    WatchKeys,
 )
 from multipaxos.front_end.commands.proxy_protocol import Changed
 from multipaxos.front_end.commands.request_reader import UNAUTHENTICATED_ARGUMENT_BYTES_MAX
@@ -74,8 +73,6 @@ class ProxyClientSession(BackEndSession):
         self._opened_at = initial_context.environment.clock.seconds()
         self._is_blocking = False
         """Whether the latest command is a blocking one, such as BLPOP."""
-        self._server_switches_at_watch = 0
-        """How often the login context had changed servers at this transaction's first WATCH."""
 
     @property
     @override
@@ -146,8 +143,6 @@ class ProxyClientSession(BackEndSession):
             case LogIn():
                 self._log_in(action)
             case _:
-                if isinstance(action, WatchKeys) and not client_state.watched:
-                    self._server_switches_at_watch = login_context.server_switches
                 dispatcher.perform(action)
 
     @override
@@ -157,8 +152,7 @@ class ProxyClientSession(BackEndSession):
         """Ask a server whether a *watched* key has changed. Return a function that cancels this."""
 
         def build_message(number: int) -> Changed:
-            has_switched = self._server_switches_at_watch != self._login_context.server_switches
-            return Changed(number, dict(watched), has_switched)
+            return Changed(number, dict(watched))
 
         upstream = self._login_context.upstream
         call = upstream.add(ServerCall(build_message, on_outcome))

@@ -15,8 +15,8 @@ from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
 from multipaxos.client.servers import Endpoint, format_endpoint
 from multipaxos.client.sessions.request_state import FINAL_UNKNOWN_CODES, RETRYABLE_CODES
 from multipaxos.front_end.commands.proxy_protocol import (
-    NOT_UPGRADED,
     SUBMITS_IN_FLIGHT_MAX,
+    UNSERVED_MACHINE,
     Answer,
     ProxyMessage,
     Status,
@@ -375,13 +375,13 @@ class Upstream:
         """Switch to the best server that can be used, or note why there is none."""
         best = max(self.usable_connections(), key=self._rank, default=None)
         was_down = self.why_unavailable
-        needs_upgrade = any(
-            connection.why_unusable == NOT_UPGRADED for connection in self.connections.values()
+        is_unserved = any(
+            connection.why_unusable == UNSERVED_MACHINE for connection in self.connections.values()
         )
         if best:
             self.why_unavailable = None
         else:
-            self.why_unavailable = NOT_UPGRADED if needs_upgrade else NO_MAJORITY
+            self.why_unavailable = UNSERVED_MACHINE if is_unserved else NO_MAJORITY
         if best is not None and (best.socket is not self._socket or best.chain != self._chain):
             self._switch(best)
         if not was_down:
@@ -511,7 +511,7 @@ class Upstream:
                 call.deadline = inf
             call.stuck_at = now
             call.deadline = min(call.deadline, now + self._environment.timeout_seconds)
-            is_late = now >= call.deadline or (reason == NOT_UPGRADED and not self._chain)
+            is_late = now >= call.deadline or (reason == UNSERVED_MACHINE and not self._chain)
             if is_late and not call.is_overdue:
                 self._time_out(call, reason)
         self.flush()

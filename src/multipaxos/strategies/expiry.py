@@ -111,8 +111,7 @@ class Expiring(BaseReplicatedValue):
         if not isinstance(link, Updates):
             return link
         elapsed = self.record_proposal_time(after=self.links_in_flight())
-        # A chain without a charter may have servers of the first release, which do not understand
-        # elapsed times.
+        # A chain without a charter is at the first version of its machine, which keeps no time.
         knows_time = self.machine.keeps_time and self.snapshot.charter is not None
         # The tag is the id by which pipelined votes refer to the link.
         return Updates(updates=link.updates, passed=elapsed, tag=link.tag) if knows_time else link

@@ -18,7 +18,6 @@ from multipaxos.chain.links import Link, NewMaster, RequestID, Snapshot, Update,
 from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.execution.pipelined import has_uniform_cost_limit
 from multipaxos.machines.requests import is_script
 
 FORWARDS_AT_ONCE_MAX = 64
@@ -117,8 +116,7 @@ class Forwarding(BaseReplicatedValue):
     def _report_held_updates(
         self, receivers: Sequence[PeerID], request_ids: Sequence[RequestID]
     ) -> None:
-        # The cost limit serves only as a version test: earlier releases do not understand Held.
-        if request_ids and self.leader() == self.uid and has_uniform_cost_limit(self.machine):
+        if request_ids and self.leader() == self.uid:
             for uid in receivers:
                 self.send(uid, Held(request_ids=tuple(request_ids)))
 

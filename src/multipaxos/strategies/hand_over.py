@@ -25,7 +25,7 @@ class HandingOver(BaseReplicatedValue):
     reply. It gives up its own lease before that proposal is sent, so that at most one server serves
     local reads (invariant OneReader; see ``MasterLease.send_accept``).
 
-    The other servers do not need this strategy, and may be of an older release. They respect
+    The other servers do not need this strategy. They respect
     whichever master the chain names. The successor did not propose that link, so it gains no lease
     from it. Like any master without a lease, it at once makes a bid (a NewMaster proposal of its
     own), and no server competes with it.

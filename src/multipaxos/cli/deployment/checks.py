@@ -2,7 +2,8 @@
 
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
 
 from multipaxos.cli.deployment.folder import Deployment
 from multipaxos.cli.framework.entry_point import CliFailureError
@@ -21,6 +22,7 @@ from multipaxos.health.statuses import (
     voters_and_quorums,
 )
 from multipaxos.machines import MACHINES
+from multipaxos.machines.version_gates import OLDEST_SERVED_VERSION
 from multipaxos.trace import printable
 
 MACHINE_VERSIONS = {
@@ -71,13 +73,11 @@ def check_release(wheel: str, responses: StatusResponses) -> bool:
         return False
     major, minor = map(int, release.groups())
     wheel_version = MACHINE_VERSIONS.get((major, minor))
-    # "state" is the kind of state machine.
     statuses = [status for status in successful_statuses(responses).values() if status.get("rules")]
     if not (wheel_version and statuses):
         return False
     # The version of a user-defined state machine does not depend on the wheel.
-    built_in = [status for status in statuses if status["state"] in MACHINES]
-    chain_version = max((status["rules"]["machine_version"] for status in built_in), default=0)
+    chain_version = _built_in_version(statuses) or 0
     if wheel_version < chain_version:
         raise CliFailureError(
             f"Nothing was changed: {wheel} cannot read the cluster's state. "
@@ -109,6 +109,8 @@ def why_unsafe_to_stop(uid: str, responses: StatusResponses) -> str | None:
     statuses = successful_statuses(responses)
     if not statuses:
         return f"no server can be queried ({responses[uid]}); --force restarts it anyway"
+    if why := _why_no_rolling_upgrade(statuses):
+        return why
     voters, quorums = voters_and_quorums(statuses.values())
     serving = {name for name, status in statuses.items() if status["phase"] == "serving"}
     others = [name for name in voters if name != uid]
@@ -119,6 +121,38 @@ def why_unsafe_to_stop(uid: str, responses: StatusResponses) -> str | None:
         return None
     names = format_names(missing)
     return f"without it and {names}, nothing could be decided; --force restarts it anyway"
+
+
+def _why_no_rolling_upgrade(statuses: Mapping[str, Mapping[str, Any]]) -> str | None:
+    """Return why a server of this release would not serve beside the servers with *statuses*."""
+    old_servers = [uid for uid, status in statuses.items() if _is_too_old(status)]
+    if old_servers:
+        return (
+            f"release 0.9.0 or earlier, which runs at {format_names(old_servers)}, cannot be "
+            "upgraded one server at a time. Stop all servers, repeat this command, and then run "
+            "'multipaxos upgrade finish'"
+        )
+    version = _built_in_version(statuses.values())
+    if version is not None and version < OLDEST_SERVED_VERSION:
+        return (
+            f"the chain is still at version {version}, which this release does not serve. First "
+            "run 'multipaxos upgrade finish'"
+        )
+    return None
+
+
+def _is_too_old(status: Mapping[str, Any]) -> bool:
+    """Return whether the server runs 0.9.0 or earlier. The oldest do not report their release."""
+    return re.match(r"0\.\d\.", status.get("release", "0.4.0")) is not None
+
+
+def _built_in_version(statuses: Iterable[Mapping[str, Any]]) -> int | None:
+    """Return the chain's version of a built-in state machine; None if there is none."""
+    # "state" is the kind of state machine.
+    built_in = [
+        status for status in statuses if status.get("rules") and status["state"] in MACHINES
+    ]
+    return max((status["rules"]["machine_version"] for status in built_in), default=None)
 
 
 def _member_uids(responses: StatusResponses) -> list[str]:

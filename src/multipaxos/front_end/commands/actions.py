@@ -22,7 +22,6 @@ from multipaxos.machines.declaring.declarations import Declarations
 from multipaxos.machines.declaring.reply_shapes import PLAIN, ReplyShape
 from multipaxos.machines.keyed_machine import COMMANDS, built_in_declarations
 from multipaxos.machines.maps import Map
-from multipaxos.machines.pipelines import has_cost_limit
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.system.memory import memory_limit_bytes
 
@@ -153,9 +152,7 @@ class CommandConfig:
             # Injected arguments, such as the time, must be added by the server.
             if declaration.fast_path_length and not declaration.syntax.injected:
                 ends_with_value = declaration.syntax.required[-1] in VALUE_ARGUMENTS
-                # Newer versions of the state machine limit a request's estimated running time.
-                has_value = ends_with_value and has_cost_limit(self.machine)
-                simple_forms[name] = (declaration.fast_path_length, has_value)
+                simple_forms[name] = (declaration.fast_path_length, ends_with_value)
         declarations = built_in_declarations(self.machine)
         randomized = {
             name for name, declaration in declarations.items() if declaration.syntax.needs_seed

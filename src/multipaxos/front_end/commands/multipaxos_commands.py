@@ -82,7 +82,6 @@ from multipaxos.machines.pipelines import (
     READ_PIPELINE,
     RESEND_ALONE,
     TRANSACTION,
-    supports_transactions,
 )
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import NEEDS_BUILT_IN, Command, Result, StateMachine
@@ -115,7 +114,7 @@ def parse_data_command(
     if upper_name == MULTIPAXOS:
         return _reconfiguration_command(arguments, config)
     machine = config.machine
-    if upper_name == TRANSACTION and supports_transactions(machine):
+    if upper_name == TRANSACTION and machine.is_built_in:
         machine = _with_pipeline_support(machine)
     elif upper_name not in machine.forms:
         if not machine.is_built_in and (
@@ -298,7 +297,7 @@ def parse_client_batch(arguments: Sequence[bytes], config: CommandConfig) -> Com
     Our Python client sends the commands of several threads or tasks as one request: ``MULTIPAXOS
     PROPOSE client sequence since MULTIPAXOS TOGETHER commands``. *arguments* holds what follows
     ``TOGETHER``. First come the commands, as a JSON list of lists of strings. If binary values are
-    in base64, the argument ``PACKED`` follows, which older servers refuse.
+    in base64, the argument ``PACKED`` follows.
 
     Each command gets its own result. A command that is invalid or cannot be batched gets the error
     RESEND_ALONE, which tells the client to resend it separately. The other commands still run.

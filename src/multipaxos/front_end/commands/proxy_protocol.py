@@ -32,9 +32,8 @@ SUBMITS_IN_FLIGHT_MAX = 128
 The maximum number of unanswered :class:`Submit` calls on one connection. Calls that are blocked by
 a slow script do not count.
 """
-NOT_UPGRADED = (
-    "the proxy needs release 0.6 on all servers, 'multipaxos upgrade finish', and a built-in state "
-    "machine"
+UNSERVED_MACHINE = (
+    "the proxy needs a built-in state machine, at version 11 or later: see 'multipaxos upgrade'"
 )
 MESSAGES_DISCARDED = Refused(
     reason="no server has kept all messages since the last one", code=Code.FORGOTTEN
@@ -111,11 +110,8 @@ class Status(ProxyMessage):
     rights: Rights
     is_open: bool
     """Whether the server has logged this connection in without a password or a certificate."""
-    version: int = 7
-    """
-    The version of the state machine that the cluster uses. A server of release 0.6.0 does not send
-    this field.
-    """
+    version: int
+    """The version of the state machine that the cluster uses."""
     held: tuple[int, ...] = ()
     """The numbers of the :class:`Submit` calls that wait for a slow script."""
     save_ms: Count = 0
@@ -211,17 +207,12 @@ class Changed(ProxyMessage):
     Asks whether a watched key may have been written since its WATCH.
 
     The proxy sends this call before it submits a transaction. The answer includes the number of the
-    last log entry that the check covers. A server of release 0.6.0 does not give that number.
+    last log entry that the check covers.
     """
 
     number: int
     watched_at: dict[str, int]
     """For each key, the number of the newest log entry at the time of its WATCH."""
-    has_switched: bool = False
-    """
-    Whether the proxy has changed servers since the WATCH. Only servers of release 0.6.0 use this
-    field.
-    """
 
 
 class Answer(ProxyMessage):
@@ -243,9 +234,7 @@ class Answer(ProxyMessage):
         """Return the answer that carries *outcome*."""
         if isinstance(outcome, Chosen):
             return cls(number, outcome.link, outcome.result)
-        # No proxy needs this code, and those up to release 0.8 cannot decode it.
-        code = None if outcome.code is Code.NO_MEMORY else outcome.code
-        return cls(number, None, outcome.reason, isinstance(outcome, Unknown), code)
+        return cls(number, None, outcome.reason, isinstance(outcome, Unknown), outcome.code)
 
     def outcome(self) -> Outcome:
         """Return the outcome that this answer carries."""

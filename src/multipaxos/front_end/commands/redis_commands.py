@@ -34,7 +34,6 @@ from multipaxos.front_end.rights import ADMIN, ANY_USER, Rights
 from multipaxos.machines.declaring.command_parser import parse_database, try_parse_int
 from multipaxos.machines.keyspace.cost import QUICK_COST_MAX
 from multipaxos.machines.keyspace.databases import DATABASES
-from multipaxos.machines.pipelines import supports_databases
 from multipaxos.machines.state_machine import CommandFailedError
 from multipaxos.machines.texts import as_latin1
 from multipaxos.machines.texts.patterns import cost_to_compile, matcher
@@ -44,10 +43,6 @@ REDIS_VERSION = "7.2.0"
 EVICTION_POLICY = "noeviction"
 NAME_BYTES_MAX = 1024
 
-NO_DATABASES_YET = (
-    "there is only database 0 until the upgrade is finished: upgrade all servers, then run "
-    "'multipaxos upgrade finish'"
-)
 
 ALLOWED_BEFORE_AUTH = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
 """The commands allowed before authentication."""
@@ -115,8 +110,7 @@ def parse_select_argument(argument: bytes, config: CommandConfig, rights: Rights
 
 
 def _databases(config: CommandConfig) -> range:
-    state_machine = config.machine
-    return DATABASES if supports_databases(state_machine) else range(1)
+    return DATABASES if config.machine.is_built_in else range(1)
 
 
 # ----------------------------------------------------------------------------------- authentication

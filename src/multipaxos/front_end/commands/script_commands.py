@@ -19,7 +19,6 @@ from multipaxos.front_end.commands.script_protocol import Compile, ScriptCall
 from multipaxos.front_end.commands.script_sources import parse_shebang_flags, script_digest
 from multipaxos.front_end.rights import ADMIN, ALL_RIGHTS, ANY_USER, Rights
 from multipaxos.machines.declaring.command_parser import NOT_AN_INTEGER, try_parse_int
-from multipaxos.machines.pipelines import supports_transactions
 
 COMMANDS = CommandTable()
 # A local command is answered without consulting the other servers.
@@ -106,7 +105,7 @@ def _validated_source(request: CommandRequest) -> bytes:
 
 
 def _require_script_support(request: CommandRequest) -> None:
-    if not supports_transactions(request.config.machine):
+    if not request.config.machine.is_built_in:
         raise InvalidCommandError("ERR only the built-in state machines have scripts")
 
 

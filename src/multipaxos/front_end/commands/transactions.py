@@ -34,7 +34,6 @@ from multipaxos.front_end.commands.command_table import (
     local_command,
 )
 from multipaxos.front_end.rights import ANY_USER
-from multipaxos.machines import pipelines
 from multipaxos.machines.keyspace.databases import qualify_key
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX
@@ -217,7 +216,7 @@ def _discard(request: CommandRequest) -> Action:
 def _watch(request: CommandRequest) -> Action:
     if request.client_state.queued is not None:
         raise InvalidCommandError("ERR WATCH inside MULTI is not allowed")
-    if not pipelines.supports_transactions(request.config.machine):
+    if not request.config.machine.is_built_in:
         raise InvalidCommandError("ERR this state machine has no keys to watch")
     client_keys = decode_arguments(request.arguments, request.config)
     keys = tuple([qualify_key(request.client_state.database, key) for key in client_keys])

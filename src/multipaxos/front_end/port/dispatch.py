@@ -233,8 +233,7 @@ class Dispatcher:
             client_state = self._request_input.client_state
             # The result says whether a watched key was written.
             if isinstance(outcome, Chosen) and not outcome.result:
-                machine = self._port.back_end.machine
-                new_state = add_watch_condition(client_state, outcome.link, machine)
+                new_state = add_watch_condition(client_state, outcome.link)
                 self._request_input.set_client_state(new_state)
                 self._run_transaction()
                 return

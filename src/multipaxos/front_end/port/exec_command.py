@@ -69,11 +69,9 @@ def prepare_transaction(
     # Submit the commands as a pipeline where possible, because that is cheaper than a transaction.
     # Use a transaction in two cases:
     # - There are conditions to check, such as those of WATCH.
-    # - There are writes, and the cluster's version of the state machine is new enough. When memory
-    #   is full, a transaction is refused as a whole, whereas a pipeline might have only some of its
-    #   writes refused.
-    is_new_enough = pipelines.supports_fingerprints(machine)  # Serves only as a version test.
-    may_exceed_quota = is_new_enough and not all(map(machine.is_read, commands))
+    # - There are writes to a built-in state machine. When memory is full, a transaction is refused
+    #   as a whole, whereas a pipeline might have only some of its writes refused.
+    may_exceed_quota = machine.is_built_in and not all(map(machine.is_read, commands))
     if client_state.conditions or may_exceed_quota:
         command = pipelines.pack_conditional_transaction(client_state.conditions, commands)
     elif commands:

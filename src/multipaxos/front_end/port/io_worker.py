@@ -39,7 +39,6 @@ from multipaxos.front_end.statistics import statistics_name
 from multipaxos.front_end.unexpected_errors import report_unexpected_error
 from multipaxos.machines.commands.publishing import PUBLISH_COMMANDS
 from multipaxos.machines.keyed_machine import COMMANDS, EXPENSIVE_COMMANDS
-from multipaxos.machines.pipelines import supports_script_effects
 from multipaxos.machines.state_machine import Command, Failure, Result
 
 SOCKETS_PER_POLL = 128
@@ -252,10 +251,7 @@ class IoWorker:
         """
         back_end = self._back_end
         now = self._reactor.seconds()
-        # Old versions of the state machine cannot replicate a script as its writes and its result.
-        can_batch = supports_script_effects(back_end.machine) and not (
-            back_end.why_unavailable(now) or self._port.audit_log.is_auditing
-        )
+        can_batch = not (back_end.why_unavailable(now) or self._port.audit_log.is_auditing)
         groups: dict[tuple[Rights, int], list[_Client]] = {}
         for client in calls:
             if can_batch:

@@ -33,8 +33,7 @@ from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.flat_view import flatten_databases
 from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import commands_of
-from multipaxos.machines.state_machine import Command, Failure, Result, State, StateMachine
-from multipaxos.machines.versions.conversions import output_in_newest_format
+from multipaxos.machines.state_machine import Command, Failure, State, StateMachine
 from multipaxos.speed.parts import SnapshotPart
 
 STATE_TRANSFER_MESSAGES = frozenset({Decided, CatchUp, SnapshotPart})
@@ -259,18 +258,11 @@ class AppliedStateChecker:
             why = f", but the request was {actual_outcome}"
             raise server_violation(APPLIED_ONCE, outcome.link, uid, action, why)
         answered = outcome.result
-        acceptable = self._acceptable_results(outcome.link, applied_request.result)
-        if not any(
-            results_equal(answered, result) or may_be_cached_as(result, answered)
-            for result in acceptable
-        ):
+        result = applied_request.result
+        if not (results_equal(answered, result) or may_be_cached_as(result, answered)):
             action = f"answers {request_id} with {format_result(answered)}"
             why = f"; by the chosen links it comes to {format_result(applied_request.result)}"
             raise server_violation(APPLIED_ONCE, outcome.link, uid, action, why)
-
-    def _acceptable_results(self, link: int, result: Result) -> tuple[Result, ...]:
-        """Return *result*, and the form that a server converts it to during a rolling upgrade."""
-        return result, output_in_newest_format(self.model.machine_for_link(link), result)
 
     def _check_read(
         self, uid: PeerID, request_id: RequestID, read: Command, outcome: Chosen
@@ -282,10 +274,7 @@ class AppliedStateChecker:
         forms = (model.machine.forms.get(command[0]) for command in commands_of(read))
         if any(form is not None and form.tells_time for form in forms):
             return  # The result depends on the time of the read.
-        results = model.possible_read_results(outcome.link, read)
-        acceptable: list[Result] = []
-        for result in results:
-            acceptable += self._acceptable_results(outcome.link, result)
+        acceptable = list(model.possible_read_results(outcome.link, read))
         if not any(results_equal(outcome.result, result) for result in acceptable):
             action = (
                 f"answers the read {request_id} ({format_command(read)}) with "

@@ -72,11 +72,6 @@ commands would get through.
 """
 LOST_REPLY_PROBABILITIES = (0.001, 0.003, 0.01, 0.02)
 """The choices for the probability that a server's reply to our Redis proxy is lost or delayed."""
-VERSIONS_BEHIND = (0, 0, 0, 0, 0, 1, 2, 3)
-"""
-In a run with Redis clients, the state machine may start at an older version, to test an upgrade.
-These are the choices for how many versions older it is.
-"""
 
 
 class PlanError(MultipaxosError, ValueError):
@@ -283,20 +278,6 @@ class RunPlan:
             self.inherited or self.has_redis_clients
         )
         return is_possible and "local-copies" in self.strategies
-
-    @property
-    def first_version(self) -> int | None:
-        """
-        The version of the state machine at the start of a run that tests an upgrade.
-
-        It is None if the run tests no upgrade.
-        """
-        # "service" is the profile with the general mix of Redis commands.
-        is_possible = self.has_redis_clients and self.founded and self.focus == "service"
-        versions_behind = RandomSource(f"{self.seed}/plan").choice("version", VERSIONS_BEHIND)
-        if is_possible and versions_behind:
-            return self.machine.version - versions_behind
-        return None
 
     @property
     def demands_progress(self) -> bool:

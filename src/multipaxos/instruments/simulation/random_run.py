@@ -196,7 +196,6 @@ class RandomRun:
             machine=find_machine(plan.state, self._record_machine_error),
             founded=plan.founded or plan.inherited,
             inherited=plan.inherited,
-            first_version=plan.first_version,  # Of the state machine.
             founders=plan.founders,
             weather=self.fault_plan.network,
             rates=random_clock_rates(plan.seed, plan.uids, plan.clock_error),

@@ -1,10 +1,8 @@
 """
 The versions of the built-in state machines, each defined by how it differs from the next version.
 
-A cluster runs an earlier version until all its servers are upgraded. Old entries of the log are
-also replayed with the version that first applied them. In both cases, this code must produce
-exactly the same state as the old release did. So if you change a command, keep its old declaration
-here.
+Old entries of the log are replayed with the version that first applied them, and must produce
+exactly the same state as they did then. So if you change a command, keep its old declaration here.
 """
 
 from collections.abc import Iterator
@@ -19,12 +17,10 @@ from multipaxos.machines.commands.numbers import FLOAT_CHARACTERS_MAX
 from multipaxos.machines.declaring.command_parser import (
     KEY_CHARACTERS_MAX,
     NO_TIME_OF_DAY,
-    NOW_KEYWORD,
     SYNTAX_ERROR,
     UPPERCASE_KEYWORD,
     CommandParser,
     ExpiryConverter,
-    ascii_upper,
     length_limited,
     parse_database,
     try_parse_int,
@@ -57,6 +53,7 @@ from multipaxos.machines.keyspace.lock_revocation import flush_survivors
 from multipaxos.machines.state_machine import Command, CommandFailedError, Result
 from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX, SIZE_LIMIT_PREFIX
+from multipaxos.machines.version_gates import NEWEST_VERSION
 
 
 class MachineVersion(NamedTuple):
@@ -314,64 +311,10 @@ COMMANDS_V2 |= {
 COMMANDS_V2.writes(*_FLUSH_USAGES)(partial(_clear, lambda *_: ()))
 
 
-def with_durations(command: Command) -> Command:
-    """
-    Replace an absolute expiry time in *command* by a duration, and return the new command.
-
-    Version 2 understands only durations. If *command* is a pipeline, convert each command in it.
-
-    >>> with_durations(("SET", "key", "value", "EXAT", "9", "NOW", "7000"))
-    ('SET', 'key', 'value', 'PX', '2000')
-    """
-    if command[0] in pipelines.PIPELINE_NAMES and NOW_KEYWORD in command:
-        return pipelines.map_commands(command, with_durations)
-    declaration = _CURRENT_COMMANDS[command[0]] if command[0] in COMMANDS_V2 else None
-    if declaration is None or declaration.syntax.split_current_time(command)[1] is None:
-        return command
-    try:
-        parsed = declaration.syntax.parse(command)
-        (ttl,) = (value for value in parsed if isinstance(value, TimeToLive))
-    except CommandFailedError:
-        return command
-    milliseconds = ttl.microseconds // MILLISECOND
-    arguments = command[:-2]  # Drop NOW and the current time, which the server has appended.
-    if command[0] in ("EXPIREAT", "PEXPIREAT"):
-        return ("PEXPIRE", arguments[1], str(max(-1, milliseconds)), *arguments[3:])
-    index = max(
-        position
-        for position, argument in enumerate(arguments)
-        if ascii_upper(argument) in ("EXAT", "PXAT")
-    )
-    return (*arguments[:index], "PX", str(max(1, milliseconds)), *arguments[index + 2 :])
-
-
 # ---------------------------------------------------------------------------------------- version 1
 
 COMMANDS_V1 = _add_older_version(_NAMES_V1, ENCODING_V1)
 COMMANDS_V1["SET"] = replace(COMMANDS_V1["SET"], usage="SET key value [NX | XX] [GET]")
-
-
-def append_size_limits(command: Command) -> set[str]:
-    """Return the size limits that the APPENDs in *command* carry as an extra argument."""
-    subcommands = pipelines.commands_of(command)
-    return {
-        size_limit
-        for subcommand in subcommands
-        if subcommand[0] == "APPEND"
-        for size_limit in subcommand[3:]
-    }
-
-
-def without_append_limits(command: Command) -> Command:
-    """
-    Return *command* without the size limit that a server adds to APPEND as an extra argument.
-
-    Servers of the first release would refuse an APPEND with that argument, while newer servers
-    would apply it. If *command* is a pipeline, convert each command in it.
-    """
-    if command[0] in (pipelines.PIPELINE, pipelines.READ_PIPELINE):
-        return pipelines.map_commands(command, without_append_limits)
-    return command[:3] if command[0] == "APPEND" else command
 
 
 # --------------------------------------------------------------------------------- several versions
@@ -396,4 +339,4 @@ SUBCLASS_COMMANDS = COMMANDS_V3 | COMMANDS_V2
 The commands for a user's subclass of a built-in state machine. They behave as they did in this
 package's third release.
 """
-NEWEST_VERSION = len(VERSIONS)
+assert len(VERSIONS) == NEWEST_VERSION, "each version has a definition"

@@ -37,14 +37,15 @@ def parse_holder(value: str | None) -> str | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockRecord:
-    """The value of a lock that is free, shared by readers, or held by our old (legacy) client."""
+    """
+    The value of a lock that is free, or shared by readers.
+
+    Releases up to 0.2.0 kept the fencing token in the key, and later tokens must exceed it. They
+    also named an ``owner``, but its program cannot be running any more, so that lock is free.
+    """
 
     token: int = 0
     """The newest fencing token."""
-    owner: str | None = None
-    """The legacy client that holds the lock."""
-    renewals: int = 0
-    """How often *owner* has renewed the lock."""
     readers: tuple[str, ...] = ()
     """The names of the readers that may still hold the lock."""
 
@@ -53,15 +54,7 @@ class LockRecord:
         """The record as stored."""
         if self.readers:
             return json.dumps({"token": self.token, "readers": self.readers})
-        return legacy_lock_value(self.token, owner=json.dumps(self.owner), renewals=self.renewals)
-
-    @property
-    def name(self) -> str | None:
-        """The owner's name, without the random id that follows it."""
-        if self.owner is None:
-            return None
-        name, _, _ = self.owner.rpartition(":")
-        return name
+        return legacy_lock_value(self.token)
 
 
 def parse_lock_record(value: str | None) -> LockRecord:
@@ -72,11 +65,11 @@ def parse_lock_record(value: str | None) -> LockRecord:
         match json.loads(value):
             case {
                 "token": int(token),
-                "owner": str() | None as owner,
-                "renewals": int(renewals),
+                "owner": str() | None,
+                "renewals": int(),
                 **extra_fields,
             } if not extra_fields:
-                return LockRecord(token=token, owner=owner, renewals=renewals)
+                return LockRecord(token=token)
             case {"token": int(token), "readers": [str(), *_] as readers, **extra} if not extra:
                 return LockRecord(token=token, readers=tuple(readers))
     raise ValueError(f"this is not a lock, but another value: {value[:80]!r}")

@@ -10,7 +10,6 @@ from multipaxos.machines.keyspace.lock_revocation import READERS_INFIX
 from multipaxos.recipes.leasing.lock_record import (
     parse_holder,
     parse_lease_fields,
-    parse_lock_record,
 )
 from multipaxos.recipes.leasing.wait_queue import queue_entry_key, wait_queue_key
 from multipaxos.recipes.locking.once_per_period import PERIOD_KEY_INFIX
@@ -39,11 +38,6 @@ def list_contenders(values: Mapping[str, str]) -> list[Contender]:
             holders.append(_holder_or_reader(key, value))
         elif key.endswith(queue_suffix):
             waiters += _list_waiters(key.removesuffix(queue_suffix), value, values)
-        else:
-            # An older client library may hold the lock.
-            with suppress(ValueError):
-                if (name := parse_lock_record(value).name) is not None:
-                    holders.append(Contender(key, name, None, "holds"))
     return sorted(holders + waiters, key=lambda contender: contender.key)
 
 

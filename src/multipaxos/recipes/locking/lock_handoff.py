@@ -10,7 +10,7 @@ own, and counts from when it joined the queue. Its fencing token is the link of 
 A waiter that is not woken in time falls back to watching its predecessor. If it then finds that the
 lock was handed to it, it acquires the lock again. If it gives up, it frees the lock.
 
-LOCK and UNLOCK replace ACQUIRE and RELEASE for a lock that older client libraries use too.
+LOCK and UNLOCK replace ACQUIRE and RELEASE for a lock whose key keeps the token of an old release.
 """
 
 from contextlib import suppress
@@ -71,7 +71,7 @@ class LockHandoff:
         self.key = key
         self.on_lost = on_lost
         self.has_legacy_record = False
-        """Whether older client libraries use the lock. Its key must then stay when it is free."""
+        """Whether the lock's key has the token of an old release. It then stays when it is free."""
         self._write_latency_seconds = 0.0
         """An estimate of how long a write takes."""
 
@@ -86,7 +86,7 @@ class LockHandoff:
         return min(seconds, self.leases.lease_seconds / WAKEUP_TIMEOUTS_PER_LEASE)
 
     def release_command(self, lease: HeldLease) -> Command:
-        """Return a command that frees the lock without a handoff, on servers of any version."""
+        """Return a command that frees the lock without a handoff."""
         if self.has_legacy_record:
             return ("SET", self.key, legacy_lock_value(lease.token))
         return ("DEL", self.key)

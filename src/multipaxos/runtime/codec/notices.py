@@ -5,11 +5,6 @@ from typing import TypeAlias
 
 from multipaxos.chain.message_fields import Natural
 
-NOTICES_RELEASE = 7
-"""The first version of the peer protocol that has Subscribers and LongMessageComing."""
-KNOWN_COMMANDS_RELEASE = 10
-"""The first version of the peer protocol that has KnownCommands."""
-
 SubscriberCounts: TypeAlias = tuple[tuple[str, Natural], ...]
 CommandSignature: TypeAlias = tuple[int, str, int, int | None]
 """A state machine's version, a command's name, and its minimum and maximum argument count."""

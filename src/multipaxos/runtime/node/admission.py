@@ -37,7 +37,7 @@ from multipaxos.loop.time_slices import TimeSlicer
 from multipaxos.loop.worker_thread import in_thread
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.chunking import count_characters
-from multipaxos.machines.execution.pipelined import has_uniform_cost_limit, request_cost_limit
+from multipaxos.machines.execution.pipelined import request_cost_limit
 from multipaxos.machines.keyspace.cost import (
     BYTES_PER_COST_UNIT,
     COMMAND_MEMORY_BYTES_MAX,
@@ -45,10 +45,9 @@ from multipaxos.machines.keyspace.cost import (
 )
 from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
 from multipaxos.machines.keyspace.quota import MIB
-from multipaxos.machines.pipelines import PIPELINE_NAMES, has_cost_limit, supports_transactions
+from multipaxos.machines.pipelines import PIPELINE_NAMES
 from multipaxos.machines.requests import needs_link
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.version_gates import SinceVersion
 from multipaxos.runtime.node.admission_queue import AdmissionQueue
 from multipaxos.runtime.node.cost_estimates import (
     NO_COST,
@@ -58,7 +57,6 @@ from multipaxos.runtime.node.cost_estimates import (
 )
 from multipaxos.runtime.node.costly_reads import MAY_BE_LOCAL, CostlyReads
 from multipaxos.runtime.node.quota_reserve import PROTECTED_FRACTION, annotate_with_reserve
-from multipaxos.runtime.node.rolling_upgrade import ERASES_VALKEY, erases_valkey
 from multipaxos.runtime.node.timestamps import refresh_timestamp
 from multipaxos.system.memory import Headroom, memory_limit_bytes
 from multipaxos.thresholds import (
@@ -90,12 +88,11 @@ The refusal of a pipeline that should be split.
 
 No client sees it, because the front end submits the commands again in smaller groups.
 """
-TOO_COSTLY_FOR_OLD_VERSION = Refused(reason=PIPELINE_TOO_COSTLY.text.removeprefix("REFUSED "))
+TOO_COSTLY_FOR_CUSTOM_MACHINE = Refused(reason=PIPELINE_TOO_COSTLY.text.removeprefix("REFUSED "))
 """
 The refusal of a request that would take too much processor time.
 
-Newer versions of the state machine refuse such a request themselves. So this refusal is used only
-while the cluster runs an older version.
+The built-in state machines refuse such a request themselves.
 """
 
 
@@ -164,12 +161,6 @@ class Admission:
             self._read_locally(request_id, command, is_quick=False)
             return
         is_read = self._replica.machine.is_read(command)
-        # In old versions, FLUSHDB would erase the data that Valkey servers persist in this cluster.
-        is_flush_unsafe = self._replica.machine.version < SinceVersion.FLUSH_PRESERVES_VALKEYS
-        if is_flush_unsafe and erases_valkey(self._replica, command):
-            refusal = PIPELINE_MUST_BE_SPLIT if is_divisible else ERASES_VALKEY
-            self._on_outcome(request_id, refusal)
-            return
         if self.peer_commands and not self._check_peers_support(request, is_divisible=is_divisible):
             return
         if not is_read and self._is_near_limit():
@@ -301,7 +292,7 @@ class Admission:
         # A follower answers costly reads itself. If it forwarded them, the master might have to
         # send the long results of a thousand reads at once.
         is_follower = replica.lease is None and replica.master is not None
-        is_local = supports_transactions(replica.machine) and replica.machine.is_read(command)
+        is_local = replica.machine.is_built_in and replica.machine.is_read(command)
         # A few reads need a link of their own, to record the time at which they ran.
         if is_local and not needs_link(command) and (is_follower or not estimate.is_complete):
             self._read_locally(request_id, command, is_quick=estimate.is_complete)
@@ -387,7 +378,7 @@ class Admission:
             return is_write and not estimate.reserve_fractions and self._is_near_limit()
         machine = self._replica.machine
         size = self._replica.snapshot.tally().bytes
-        if has_uniform_cost_limit(machine):
+        if machine.is_built_in:
             # A write adds at most its arguments, its memory limit, and a copy of all other keys.
             growth_max = count_characters(command) + COMMAND_MEMORY_BYTES_MAX + size
         else:
@@ -395,7 +386,7 @@ class Admission:
         return (
             self.headroom.free_bytes(size) <= growth_max
             or self._is_near_limit()
-            or (command[0] in PIPELINE_NAMES and not has_cost_limit(machine))
+            or (command[0] in PIPELINE_NAMES and not machine.is_built_in)
         )
 
     def _finish_dry_run(
@@ -416,13 +407,13 @@ class Admission:
             self._on_outcome(request_id, WRITE_EXCEEDS_MEMORY)
         elif (
             estimate.is_complete
-            or has_cost_limit(self._replica.machine)
+            or self._replica.machine.is_built_in
             or command[0] not in PIPELINE_NAMES
         ):
             self._propose(request, estimate, annotated)
             self._flush()
         else:
-            self._on_outcome(request_id, TOO_COSTLY_FOR_OLD_VERSION)
+            self._on_outcome(request_id, TOO_COSTLY_FOR_CUSTOM_MACHINE)
 
     def _fits_memory(self, estimate: CostEstimate) -> bool:
         """

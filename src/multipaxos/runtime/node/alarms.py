@@ -44,6 +44,7 @@ MISCONFIGURATIONS = (
     DropReason.OTHER_RECEIVER,
     DropReason.WRONG_ADDRESS,
     DropReason.SENDER_MISMATCH,
+    DropReason.OLD_RELEASE,
 )
 """
 If a message is refused for one of these reasons, a server is probably misconfigured.

@@ -23,7 +23,6 @@ from multipaxos.machines.keyspace.quota import SHORT_VALUE_CHARACTERS_MAX, size_
 from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Change, State, changes_of
 from multipaxos.machines.texts import as_latin1
-from multipaxos.machines.versions.conversions import output_in_newest_format
 
 CHANGES_MAX = 10_000
 """The maximum number of changes kept."""
@@ -386,10 +385,7 @@ def _compute_changes(applied: AppliedCommands) -> tuple[Change, ...]:
     if applied.precomputed_changes is not None:
         return applied.precomputed_changes
     machine = applied.machine.at(applied.time)  # The state machine, with its clock at that time.
-    raw_changes = changes_of(applied.commands, applied.before, machine, applied.after)
-    # Convert the values from an older state machine version's encoding to the current encoding.
-    changes: tuple[Change, ...] = output_in_newest_format(machine, raw_changes)
-    return changes
+    return changes_of(applied.commands, applied.before, machine, applied.after)
 
 
 def _overwritten_size(applied: AppliedCommands, keys: Iterable[str] | None) -> int:

@@ -31,7 +31,6 @@ from multipaxos.machines.keyspace.databases import (
 )
 from multipaxos.machines.keyspace.incremental_scan import ScanIndex, Steps
 from multipaxos.machines.state_machine import Command, Result, apply_safely
-from multipaxos.machines.versions.conversions import downgrade_command, output_in_newest_format
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.system.memory import READ_MEMORY_FRACTION, memory_limit_bytes
 
@@ -161,10 +160,8 @@ class CostlyReads:
             machine = with_read_cost_limit(replica.machine, time)
         else:
             machine = replica.machine.at(time)
-        # The cluster may run an older version of the state machine, which has another encoding.
-        converted = downgrade_command(machine, command)
-        _, result = apply_safely(machine, replica.snapshot.value, converted)
-        return Chosen(link=replica.instance - 1, result=output_in_newest_format(machine, result))
+        _, result = apply_safely(machine, replica.snapshot.value, command)
+        return Chosen(link=replica.instance - 1, result=result)
 
     def read_in_steps(self, command: Command) -> Steps[Chosen]:
         """
@@ -184,7 +181,6 @@ class CostlyReads:
         link = replica.instance - 1
         outer_machine = with_read_cost_limit(replica.machine, replica.time_to_read_at())
         machine = unwrap_machine(outer_machine)
-        converted = downgrade_command(outer_machine, command)
         if not isinstance(machine, KeyedMachine):
             # A state machine without keys cannot read incrementally.
             _, result = apply_safely(replica.machine, state, command)
@@ -192,11 +188,11 @@ class CostlyReads:
         commands = pipelines.commands_of(command)
         names = {subcommand[0] for subcommand in commands}
         if bytes_max is not None:
-            steps = read_incrementally(machine, state, converted, {}, bytes_max)
+            steps = read_incrementally(machine, state, command, {}, bytes_max)
             get_result = yield from in_thread(partial(self._finish_exclusively, steps))
             result = get_result()
         elif SCANNING_COMMANDS.isdisjoint(names):
-            apply = partial(apply_safely, outer_machine, state, converted)
+            apply = partial(apply_safely, outer_machine, state, command)
             get_state_and_result = yield from in_thread(apply)
             _, result = get_state_and_result()
         elif (EXPENSIVE_COMMANDS - SCANNING_COMMANDS).isdisjoint(names):
@@ -206,12 +202,12 @@ class CostlyReads:
             orders = {
                 database: self._cached_scan_order(state, database) for database in scanned_databases
             }
-            result = yield from read_incrementally(machine, state, converted, orders)
+            result = yield from read_incrementally(machine, state, command, orders)
         else:  # A costly command cannot be paused, so it needs a thread.
-            steps = read_incrementally(machine, state, converted, {})
+            steps = read_incrementally(machine, state, command, {})
             get_result = yield from in_thread(partial(run_to_completion, steps))
             result = get_result()
-        return Chosen(link=link, result=output_in_newest_format(machine, result))
+        return Chosen(link=link, result=result)
 
     def _finish_exclusively(self, steps: Steps[Result]) -> Result:
         with self._unlimited_read_lock:

@@ -33,7 +33,7 @@ from multipaxos.loop.timers import BootTimeClock
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.pipelines import SCRIPT, TRANSACTION, LargeRequest, measure_if_large
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.runtime.driver import Driver, Observer
 from multipaxos.runtime.node import status
 from multipaxos.runtime.node.alarms import UNDECIDED_SECONDS, active_alarms
@@ -44,6 +44,7 @@ from multipaxos.runtime.node.copy_reporter import CopyReporter
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
 from multipaxos.runtime.node.internal_errors import InternalErrors
 from multipaxos.runtime.node.logins import Logins
+from multipaxos.runtime.node.old_versions import why_version_unserved
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.peer_commands import PeerCommands
 from multipaxos.runtime.node.quorum_loss import (
@@ -171,6 +172,7 @@ class Node:
             now=self.clock.seconds,
         )
         self.messenger.blocked_tcp.on_change = self.log.report_tcp_status
+        self.messenger.on_old_peer = partial(self.log.warning_event, "old peer")
         self._repeater = Repeater(self.replica, self.clock, self.messenger.repeat)
         self.messenger.on_repeatable = self._repeater.add
         self.last_heard = self.messenger.last_heard  # The time of each peer's last message.
@@ -206,7 +208,6 @@ class Node:
             self.reactor,
             self.time_slicer,
             self.change_log,
-            value_bytes_max=self.value_bytes_max,
             trace=request_trace,
             stopwatch=self.clock.seconds,
         )
@@ -445,19 +446,21 @@ class Node:
         """Read from this server's own state; return None while it has no state yet."""
         if self.replica.memoryless:
             return None
+        if reason := why_version_unserved(self.replica):
+            return Chosen(link=self.instance - 1, result=Failure(f"REFUSED {reason}"))
         return self.requests.costly_reads.read_now(command)
 
     def incremental_stale_read(self, command: Command) -> Steps[Chosen] | None:
         """
         Return a generator that runs the read *command* on this server's own state, in short steps.
 
-        Return None if *command* is quick, or if the server has no state yet. The caller then uses
-        :meth:`read_stale`.
+        Return None if *command* is quick, or if the server has no state that it can serve. The
+        caller then uses :meth:`read_stale`.
         """
         costly_reads = self.requests.costly_reads
         admission = self.requests.admission
         is_costly = costly_reads.must_run_locally(command) or not admission.is_cheap(command)
-        if is_costly and not self.replica.memoryless:
+        if is_costly and not (self.replica.memoryless or why_version_unserved(self.replica)):
             return costly_reads.read_in_steps(command)
         return None
 
@@ -611,7 +614,10 @@ class Node:
         if lost := self.connectivity.voters_without_state():
             return add_options_to_commands(lost_quorum_advice(lost), {"--config": self.config.path})
         why_unhealthy = self.connectivity.why_unhealthy()
-        return status.why_not_ready(self.replica, why_unhealthy, self.first_peer_positions)
+        reason = status.why_not_ready(self.replica, why_unhealthy, self.first_peer_positions)
+        if reason is None and (unserved := why_version_unserved(self.replica)):
+            return add_options_to_commands(unserved, {"--config": self.config.path})
+        return reason
 
     def firewall_advice(self, *unresponsive: PeerID) -> str:
         """Return a clause that names the ports needed to reach the *unresponsive* peers, if any."""
@@ -736,6 +742,7 @@ class Node:
         self.messenger.update_members(charter)
         self.connectivity.membership_changed()
         self.users_reloader.cluster_config_changed()
+        self.requests.drop_unserved()
         self.log.report_chain()
 
     def _on_peer_status(self, envelope: Envelope) -> None:

@@ -159,8 +159,7 @@ class OperatorLog:
         """
         Log a message if the peer *uid* has switched to another software release.
 
-        The release is inferred from *protocol*, the peer's protocol version. Old releases do not
-        log their own start, so this message may be the only record of the change.
+        The release is inferred from *protocol*, the peer's protocol version.
         """
         if protocol != self._releases.get(uid, CURRENT_RELEASE):
             self._releases[uid] = protocol

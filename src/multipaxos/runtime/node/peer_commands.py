@@ -18,7 +18,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, StateMachine, UnknownVersionError
-from multipaxos.runtime.codec.notices import KNOWN_COMMANDS_RELEASE, CommandSignature, KnownCommands
+from multipaxos.runtime.codec.notices import CommandSignature, KnownCommands
 
 
 class PeerCommands:
@@ -46,9 +46,6 @@ class PeerCommands:
                 self._commands_by_peer[envelope.sender] = self._local_commands
             case KnownCommands():
                 self._commands_by_peer[envelope.sender] = message
-            case WhereAreYou() | IAmAt() if message.release < KNOWN_COMMANDS_RELEASE:
-                # An older release cannot report its commands, so assume that they equal ours.
-                self._commands_by_peer[envelope.sender] = self._local_commands
             case WhereAreYou() | IAmAt() if self._replica.lists(envelope.sender):
                 # The sender is a member, or is about to join.
                 self._send(envelope.sender, self._local_commands)

@@ -24,7 +24,6 @@ class StillProbingError(RecoveryRefusedError):
     """The server is still looking for other members, so a later request may succeed."""
 
     def __init__(self, detail: str) -> None:
-        # The command-line tool up to release 0.8 recognizes the error by this prefix.
         super().__init__(f"it asks the other members first: {detail}")
 
 

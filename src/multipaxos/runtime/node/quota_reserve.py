@@ -38,7 +38,6 @@ from multipaxos.machines.quota_reserve.queue_effects import (
     classify_task_stage,
 )
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.version_gates import SinceVersion
 
 NO_RESERVE = 0.0
 """The fraction of the reserve for a producer's write."""
@@ -117,7 +116,7 @@ def annotate_with_reserve(
     That number is a fraction of the reserve. If *request* is a pipeline, *fractions* holds one
     fraction for each of its commands. Otherwise *fractions* holds a single fraction.
     """
-    if not any(fractions) or not quota_mib or machine.version < SinceVersion.EXPLICIT_QUOTA_RESERVE:
+    if not any(fractions) or not quota_mib or not machine.is_built_in:
         return request
     reserve_bytes = max(quota_mib, RESERVE_MIB_MIN) * MIB
     # A transaction has a single fraction. Only the first write is annotated with it, but it applies

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from typing_extensions import override
 
-from multipaxos.chain.messages import USERS_RELEASE
+from multipaxos.chain.messages import OLDEST_PEER_RELEASE
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.configuration.config import Config
 from multipaxos.configuration.user_editions import Edition, edition_of
@@ -175,7 +175,7 @@ class UsersReloader(FileReloader[Logins]):
             if member.uid != replica.uid
         ]
         are_upgraded = all(
-            status is not None and status.release >= USERS_RELEASE for status in statuses
+            status is not None and status.release >= OLDEST_PEER_RELEASE for status in statuses
         )
         may_be_downgraded = replica.holds_version  # The operator has pinned the version.
         return charter.users is not None or (are_upgraded and not may_be_downgraded)

@@ -13,7 +13,7 @@ from multipaxos.machines.keyspace.flat_view import StateBuilder
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB
 from multipaxos.machines.loader import is_built_in_kind
 from multipaxos.machines.state_machine import State, StateMachine
-from multipaxos.machines.version_gates import SinceVersion
+from multipaxos.machines.version_gates import OLDEST_SERVED_VERSION
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.storage.backup_file import (
     BackupError,
@@ -78,14 +78,14 @@ def load_backup(
 
     - *holds_version* is true: the operator has pinned the version, to allow a downgrade.
     - The state machine is not user-defined.
-    - The backup has version 3 (``EXACT_EXPIRY``) or later.
+    - Servers still serve the backup's version.
 
     Raises BackupError if the backup cannot be used.
     """
     header = reader.header
     check_machine(header, machine)
     holds_version = (
-        holds_version and machine.is_built_in and header.version >= SinceVersion.EXACT_EXPIRY
+        holds_version and machine.is_built_in and header.version >= OLDEST_SERVED_VERSION
     )
     if holds_version:
         machine = machine.of_version(header.version)

@@ -3,7 +3,7 @@ Adds a random nonce to each probe of a peer (WhereAreYou), which the reply (IAmA
 
 The nonce matches a reply to its probe. That is needed because a reply may date from before a
 restart, or may be replayed. The prober appends the nonce to the probe's ``birth`` field, which
-holds its incarnation id. Servers of every release copy that field into their reply's ``asked_in``.
+holds its incarnation id. The peer copies that field into its reply's ``asked_in``.
 
 The probe's send time (``asked_at``) is not transmitted. The prober stores that time under the
 nonce, and adds it to the reply when the reply arrives.
@@ -17,14 +17,14 @@ import secrets
 from dataclasses import replace
 
 from composable_paxos import PeerID
-from multipaxos.chain.messages import SAVE_COUNT_RELEASE, Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 
 PROBES_MAX = 4096
 """How many of our latest probes are remembered. Replies to earlier probes are ignored."""
 
 
 class ProbeTracker:
-    """Adds and strips the nonces of probes and replies; records each peer's protocol version."""
+    """Adds and strips the nonces of probes and replies."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -32,39 +32,18 @@ class ProbeTracker:
         """Maps the nonce of each of our recent probes to its send time."""
         self._peer_nonces: dict[PeerID, str] = {}
         """The nonce of each peer's latest probe, which our reply must echo."""
-        self.releases: dict[PeerID, int] = {}
-        """The protocol version that each peer announced most recently."""
-        self.peers_with_save_counts: set[PeerID] = set()
-        """
-        The peers whose release understands *save counts* in messages.
-
-        A save count is how often a server has saved its state. Servers use it to detect a disk
-        rollback; see :mod:`multipaxos.runtime.rollback_detection`.
-        """
 
     def add_nonce(self, envelope: Envelope) -> Envelope:
-        """
-        Return the outgoing *envelope*, with a nonce added if it holds a probe or a reply.
-
-        Save counts are removed from every probe. They are also removed from other messages, unless
-        the receiver is known to understand them.
-        """
+        """Return the outgoing *envelope*, which holds a probe or a reply, with its nonce added."""
         message = envelope.message
-        receiver = envelope.receiver
-        sends_save_counts = receiver in self.peers_with_save_counts
         if isinstance(message, WhereAreYou):
             incarnation_id = f"{message.birth}.{self._new_nonce(message.asked_at)}"
             message = replace(message, birth=incarnation_id, asked_at=None)
-            # A probe never carries our save count. A peer that was downgraded to an older release
-            # would refuse such a probe, and only its reply can reveal the downgrade.
-            sends_save_counts = False
         elif isinstance(message, IAmAt):
-            nonce = self._peer_nonces.get(receiver)
+            nonce = self._peer_nonces.get(envelope.receiver)
             prober_id = f"{message.asked_in}.{nonce}" if nonce else message.asked_in
-            save_counts = message.stamps if sends_save_counts else ()
-            message = replace(message, asked_in=prober_id, stamps=save_counts)
-        count = envelope.save_count if sends_save_counts else None
-        return replace(envelope, message=message, save_count=count)
+            message = replace(message, asked_in=prober_id)
+        return replace(envelope, message=message)
 
     def strip_nonce(self, envelope: Envelope) -> Envelope | None:
         """Strip the nonce from an incoming *envelope*; None if it answers an unknown probe."""
@@ -72,13 +51,11 @@ class ProbeTracker:
             case WhereAreYou(birth=id_with_nonce) as probe:
                 incarnation_id, _, nonce = id_with_nonce.partition(".")
                 self._peer_nonces[envelope.sender] = nonce
-                self._record_release(envelope.sender, probe.release)
                 return replace(envelope, message=replace(probe, birth=incarnation_id))
             case IAmAt(asked_in=id_with_nonce) as reply:
                 prober_id, _, nonce = id_with_nonce.partition(".")
                 if nonce not in self._probed_at:
                     return None
-                self._record_release(envelope.sender, reply.release)
                 reply = replace(reply, asked_in=prober_id, asked_at=self._probed_at[nonce])
                 return replace(envelope, message=reply)
             case _:
@@ -91,13 +68,6 @@ class ProbeTracker:
             oldest_nonce = next(iter(self._probed_at))
             del self._probed_at[oldest_nonce]
         return nonce
-
-    def _record_release(self, peer: PeerID, release: int) -> None:
-        self.releases[peer] = release
-        if release >= SAVE_COUNT_RELEASE:
-            self.peers_with_save_counts.add(peer)
-        else:
-            self.peers_with_save_counts.discard(peer)
 
 
 def advertised_port(envelope: Envelope) -> int | None:

@@ -35,6 +35,7 @@ class DropReason(StrEnum):
     UNKNOWN_SENDER = "unknown sender"
     WRONG_ADDRESS = "wrong address"
     SENDER_MISMATCH = "wrong speaker"
+    OLD_RELEASE = "old release"
     STALE_REPLY = "late answer"
     TOO_MANY_CONNECTIONS = "too many connections"
     UNSENDABLE = "unsendable"

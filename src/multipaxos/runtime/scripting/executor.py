@@ -12,7 +12,7 @@ from multipaxos.front_end.commands.actions import CommandConfig, InvalidCommandE
 from multipaxos.front_end.commands.command_table import command_name
 from multipaxos.front_end.commands.interpreter import COMMAND_TABLE, fast_path_command
 from multipaxos.front_end.commands.multipaxos_commands import parse_data_command
-from multipaxos.front_end.commands.redis_commands import NO_DATABASES_YET, parse_select_argument
+from multipaxos.front_end.commands.redis_commands import parse_select_argument
 from multipaxos.front_end.commands.script_protocol import (
     COMMANDS_MAX,
     DATA_BYTES_MAX,
@@ -45,13 +45,10 @@ from multipaxos.machines.internal_errors import INTERNAL_ERROR
 from multipaxos.machines.keyed_machine import COMMANDS, FLUSH_COMMANDS
 from multipaxos.machines.keyspace.cost import abandonable_context
 from multipaxos.machines.keyspace.databases import split_database
-from multipaxos.machines.pipelines import supports_databases, supports_fingerprints
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import as_latin1, ascii_or_base64
 from multipaxos.machines.texts.patterns import cost_to_compile, cost_to_match, matcher
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, result_characters
-from multipaxos.machines.versions.conversions import downgrade_command
-from multipaxos.machines.versions.definitions import with_durations
 from multipaxos.runtime.scripting.executions import ScriptExecution
 from multipaxos.runtime.scripting.sandbox import Sandbox, StoppedError, stop_reason_for
 from multipaxos.system.clock import thread_time, wall_microseconds
@@ -138,10 +135,7 @@ class Executor:
         execution = self._execution
         request = execution.request
         workspace = execution.workspace
-        # The preconditions of a transaction, such as WATCH, in the form of the cluster's version.
-        conditions = (
-            downgrade_command(workspace.machine, condition) for condition in request.conditions
-        )
+        conditions = request.conditions  # The preconditions of a transaction, such as WATCH.
         if request.has_missing_source(execution.sources):
             self.stop(AbortReason.SOURCE)
         elif all(
@@ -295,12 +289,7 @@ class Executor:
         return _stop_if_refused(result)
 
     def _add_timestamp(self, command: Command) -> Command:
-        command = self._config.machine.dated(command, self._wall_microseconds // 1000)
-        if supports_fingerprints(self._execution.workspace.machine):
-            return command
-        # Older state machine versions, which also lack our command FINGERPRINT, need TTLs instead
-        # of absolute expiry times.
-        return with_durations(command)
+        return self._config.machine.dated(command, self._wall_microseconds // 1000)
 
     def _select(self, number: bytes) -> Result:
         """Run SELECT. As in Redis, it switches the script's database, but not the client's."""
@@ -309,8 +298,6 @@ class Executor:
             database = parse_select_argument(number, self._config, rights)
         except InvalidCommandError as error:
             return Failure(str(error))
-        if database and not supports_databases(self._execution.workspace.machine):
-            return Failure(f"ERR {NO_DATABASES_YET}")
         self._database = database
         self._is_restricted = True
         return True

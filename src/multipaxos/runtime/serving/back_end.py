@@ -29,13 +29,11 @@ from multipaxos.front_end.port.context import OnServed
 from multipaxos.front_end.port.info import format_info
 from multipaxos.front_end.port.memory_budget import MemoryBudget
 from multipaxos.front_end.port.port import ClientPort
-from multipaxos.front_end.requests.interface import OnOutcome
 from multipaxos.front_end.rights import Rights
 from multipaxos.front_end.role import Role
 from multipaxos.front_end.statistics import Statistics
 from multipaxos.machines.commands.publishing import can_publish, may_publish
 from multipaxos.machines.execution.pipelined import unwrap_machine
-from multipaxos.machines.pipelines import supports_watches
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.requests import ServerRequests
@@ -198,34 +196,19 @@ class ServerBackEnd:
         info = build_info(self.node, self.port, self.blocked_clients, role)
         return caller.encoding.verbatim(format_info(info, query.arguments))
 
-    def check_watched(
-        self, watched: Mapping[str, int], on_outcome: OnOutcome
-    ) -> Callable[[], None] | None:
+    def check_watched(self, watched: Mapping[str, int]) -> Outcome:
         """
-        Report to *on_outcome* whether any key in *watched* was written since its WATCH.
+        Return an outcome whose result says whether any key in *watched* was written since WATCH.
 
-        *watched* maps each key to the number of the newest link at the time of its WATCH. If the
-        answer has to wait, return a function that cancels the check.
+        *watched* maps each key to the number of the newest link at the time of its WATCH. This
+        server may lag and so miss a write, but the master checks the keys again.
         """
         node = self.node
-
-        def check(outcome: Outcome | None = None) -> None:
-            if outcome is None or isinstance(outcome, Chosen):
-                last_written = node.requests.write_history.last_written
-                is_written = any(last_written(name) > link for name, link in watched.items())
-                outcome = Chosen(link=node.instance - 1, result=is_written)
-            on_outcome(outcome)
-
         if node.connectivity.why_cut_off:
-            check(Refused(reason=node.connectivity.why_cut_off))
-        elif supports_watches(self.machine):
-            check()
-        else:
-            # This server may lag behind the log and so miss a write. Normally the master
-            # checks the watched keys again, but this cluster's state machine is too old for that.
-            # So catch up with all acknowledged writes before checking.
-            return node.requests.after_barrier(check)
-        return None
+            return Refused(reason=node.connectivity.why_cut_off)
+        last_written = node.requests.write_history.last_written
+        is_written = any(last_written(name) > link for name, link in watched.items())
+        return Chosen(link=node.instance - 1, result=is_written)
 
     def listen_for_links(self) -> None:
         """From now on, notify blocked clients and subscribers whenever a log entry is applied."""

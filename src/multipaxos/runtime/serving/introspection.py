@@ -57,7 +57,6 @@ def admin_reply(query: LocalCommand, server: Node, rights: Rights) -> resp.Reply
                 raise_if_refused(rights.refusal_of_databases(databases))
                 return resp.bulk(links)
     except RecoveryRefusedError as error:
-        # Clients up to release 0.8 enable error codes with MULTIPAXOS CODES, but expect none here.
         # StillProbingError: the server does not know yet whether the quorum is lost.
         has_code = isinstance(error, StillProbingError) and query.arguments[-1].upper() == "CODES"
         code = f":{Code.BUSY}" if has_code else ""

@@ -67,15 +67,14 @@ from multipaxos.machines.pipelines import (
     commands_of,
     measure_if_large,
     possible_command_names,
-    supports_script_effects,
 )
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import bytes_of, value_from_bytes
+from multipaxos.runtime.node.old_versions import why_version_unserved
 from multipaxos.runtime.serving.back_end import ServerBackEnd
 from multipaxos.runtime.serving.proxy_blocked_clients import RemoteBlockedClients
 from multipaxos.runtime.serving.proxy_pubsub import ProxyPubSub
 from multipaxos.runtime.serving.proxy_validation import (
-    WATCH_COMMANDS,
     validate_request,
     validate_script_request,
 )
@@ -269,7 +268,7 @@ class ProxyConnection:
             case proxy_protocol.Changed(call_id, watched_at):  # Was a key written since its WATCH?
                 rights = self._input.client_state.login.rights
                 raise_if_refused(rights.refusal_of_stored_keys(watched_at, reads=True))
-                self._back_end.check_watched(watched_at, partial(self._answer, call_id))
+                self._answer(call_id, self._back_end.check_watched(watched_at))
             case proxy_protocol.Named():
                 self._set_client_name(message)
 
@@ -331,8 +330,8 @@ class ProxyConnection:
         request = _ForwardedRequest(
             call, self._input.client_state, size, self._port.clock.seconds()
         )
-        if not supports_script_effects(node.replica.machine):
-            raise InvalidCommandError(f"REFUSED {proxy_protocol.NOT_UPGRADED}")
+        if not node.machine.is_built_in:
+            raise InvalidCommandError(f"REFUSED {proxy_protocol.UNSERVED_MACHINE}")
         in_flight_max = proxy_protocol.SUBMITS_IN_FLIGHT_MAX + self._script_blocked_count
         if node.replica.founding is None:  # This server lacks even the first log entry.
             self._answer(call.number, busy_refusal("this server has no state yet"))
@@ -407,7 +406,7 @@ class ProxyConnection:
         call = request.call
         call.command = command
         requests = self._node.requests
-        if command[0] in WATCH_COMMANDS:
+        if command[0] == PRESENT:  # The read that a proxy sends for WATCH.
             requests.write_history.watch(port.command_config.machine.keys(command))
         elif command[0] in MAY_HOLD_ADMIN_COMMANDS and not ADMIN_COMMANDS.isdisjoint(
             possible_command_names(command)
@@ -540,7 +539,7 @@ class ProxyConnection:
     def _status(self) -> proxy_protocol.Status:
         server = self._node
         login = self._input.client_state.login
-        is_upgraded = supports_script_effects(server.replica.machine)
+        is_served = server.machine.is_built_in and not why_version_unserved(server.replica)
         is_blocked = server.requests.is_blocked_by_script
         blocked = [
             request
@@ -548,10 +547,9 @@ class ProxyConnection:
             if request.request_id and is_blocked(request.request_id)
         ]
         self._script_blocked_count = len(blocked)
-        upgrade_problem = None if is_upgraded else proxy_protocol.NOT_UPGRADED
         return proxy_protocol.Status(
             members=server.members(probes_peers=False),
-            why_not=server.why_not_ready() or upgrade_problem,
+            why_not=server.why_not_ready() if is_served else proxy_protocol.UNSERVED_MACHINE,
             is_master=server.replica.lease is not None,
             has_master=server.role().master_has_lease,
             machine=server.machine.kind,

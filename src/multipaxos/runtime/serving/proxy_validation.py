@@ -26,7 +26,6 @@ from multipaxos.machines.keyspace.injected_arguments import split_size_limit
 from multipaxos.machines.pipelines import (
     EXPECT,
     PIPELINE_NAMES,
-    PRESENT,
     TRANSACTION,
     UNWRITTEN,
     pack_conditional_transaction,
@@ -38,13 +37,6 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import bytes_of, text_of
 from multipaxos.system.clock import wall_milliseconds
 
-WATCH_COMMANDS = frozenset({PRESENT, "FINGERPRINT"})
-"""
-The names of the read commands that a proxy sends when its client calls WATCH.
-
-PRESENT is an EXISTS across databases, and FINGERPRINT hashes the keys' contents. Their keys are
-checked separately, because a proxy of release 0.6.0 prefixes each key with its database.
-"""
 _LINK_NUMBER = re.compile("[0-9]{1,18}")
 
 
@@ -108,8 +100,6 @@ def _validate_command(command: Command, config: CommandConfig, rights: Rights) -
     is_known_command = command and command[0] in config.machine.forms  # Signatures, by name.
     _require_well_formed(is_known_command)
     command, database = split_database(command)
-    if command[0] in WATCH_COMMANDS and not database:
-        return command[0], *_validate_keys(command[1:], rights)
     without_size_limit = split_size_limit(command)[0]
     arguments = [*map(bytes_of, without_size_limit)]
     if parsed := fast_path_command(arguments, config, rights, database):

@@ -1,12 +1,12 @@
 """Handles the client commands for which a server does not share code with our Redis proxy."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 
 from typing_extensions import override
 
-from multipaxos.chain.links import Chosen, Outcome
+from multipaxos.chain.links import Chosen
 from multipaxos.front_end.back_end import BackEndSession
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import (
@@ -18,23 +18,17 @@ from multipaxos.front_end.commands.actions import (
     Quit,
     ReadStale,
     ServeProxyMessages,
-    SetClientState,
     StreamKeyChanges,
     Subscribe,
     WatchKeys,
 )
-from multipaxos.front_end.commands.redis_commands import NO_DATABASES_YET
-from multipaxos.front_end.commands.transactions import abort_transaction
 from multipaxos.front_end.logins import Login, LoginAttempt
 from multipaxos.front_end.port.connection import ClientConnection
 from multipaxos.front_end.port.dispatch import WRONG_PASSWORD
-from multipaxos.front_end.requests.errors import failure_reply
 from multipaxos.front_end.requests.interface import OnOutcome
 from multipaxos.machines.declaring.command_parser import SYNTAX_ERROR
-from multipaxos.machines.pipelines import supports_databases
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node.change_log import ChangesMissingError
-from multipaxos.runtime.node.costly_reads import READ_BARRIER
 from multipaxos.runtime.node.status import is_out_of_cluster
 from multipaxos.runtime.serving.back_end import ServerBackEnd
 from multipaxos.runtime.serving.backups import BackupSender
@@ -90,7 +84,7 @@ class ServerSession(BackEndSession):
         return self._proxy is not None and self._proxy.serve_directly(received)
 
     @override
-    def perform(self, action: Action) -> None:  # noqa: C901, PLR0912 - a case for each action
+    def perform(self, action: Action) -> None:  # noqa: C901 - a case for each action
         connection = self._connection
         if self._watch_feed is not None and not isinstance(action, Quit):
             connection.dispatcher.send(ONLY_QUIT)
@@ -103,13 +97,6 @@ class ServerSession(BackEndSession):
             case ServeProxyMessages(batch):
                 self._proxy = self._proxy or ProxyConnection(self._back_end, connection)
                 self._proxy.receive(batch)
-            case SetClientState(client_state=state) if (
-                state.state_after_exec or state
-            ).database and not self._has_databases():
-                # This is a SELECT of a database other than 0. Catch up before refusing it: this
-                # server may not have joined the cluster yet, or may not know that the cluster was
-                # upgraded to a version with databases.
-                connection.submitter.submit(READ_BARRIER, partial(self._select_if_upgraded, action))
             case BlockOnKeys() | Subscribe():
                 self._back_end.listen_for_links()  # New log entries may wake this client.
                 connection.dispatcher.perform(action)
@@ -130,10 +117,8 @@ class ServerSession(BackEndSession):
                 connection.dispatcher.perform(action)
 
     @override
-    def check_watched(
-        self, watched: Mapping[str, int], on_outcome: OnOutcome
-    ) -> Callable[[], object] | None:
-        return self._back_end.check_watched(watched, on_outcome)
+    def check_watched(self, watched: Mapping[str, int], on_outcome: OnOutcome) -> None:
+        on_outcome(self._back_end.check_watched(watched))
 
     @override
     def apply_backpressure(self, *, is_output_full: bool) -> None:
@@ -150,28 +135,6 @@ class ServerSession(BackEndSession):
         self._backups.drop()
         if self._proxy is not None:
             self._proxy.stop()
-
-    def _has_databases(self) -> bool:
-        # Until this server has the founding, it cannot know whether the cluster supports multiple
-        # databases.
-        replica = self._node.replica
-        return replica.founding is not None and supports_databases(replica.machine)
-
-    def _select_if_upgraded(self, action: SetClientState, outcome: Outcome) -> resp.Reply:
-        """
-        Resume a SELECT that has waited for this server to catch up with the replicated log.
-
-        Refuse it unless the cluster has been upgraded to support multiple databases.
-        """
-        if self._has_databases():
-            self._input.put_back([action])
-            return b""
-        is_in_multi = self._input.client_state.queued is not None
-        if is_in_multi:
-            self._input.set_client_state(abort_transaction(self._input.client_state))
-        if isinstance(outcome, Chosen):  # The read barrier has succeeded.
-            return resp.error(f"ERR {NO_DATABASES_YET}")
-        return failure_reply(outcome)
 
     def _log_in(self, request: LogIn) -> None:
         connection = self._connection

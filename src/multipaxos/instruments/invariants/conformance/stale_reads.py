@@ -23,7 +23,6 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.requests import depends_on_time
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.versions.conversions import output_in_newest_format
 from multipaxos.trace import parse_request
 
 
@@ -63,8 +62,7 @@ def _check_result(read: Operation, model: ReferenceModel, earlier: Operation | N
     """Compare *read* with the state after the link of an *earlier* call, or else with its own."""
     link = _link_of(earlier or read)
     results = [*model.possible_read_results(link, read.command, is_after_link=earlier is not None)]
-    converted = [output_in_newest_format(model.machine_for_link(link), it) for it in results]
-    if any(_agree(model.machine, read, result) for result in (*results, *converted)):
+    if any(_agree(model.machine, read, result) for result in results):
         return
     expected = f"link {link} gives {format_result(results[0])}"
     if earlier is None:

@@ -22,7 +22,6 @@ from typing import TypeAlias
 
 from composable_paxos import PeerID, Quorums
 from multipaxos.chain.links import Chosen, Code, DurableState, Outcome, Refused
-from multipaxos.chain.messages import USERS_RELEASE
 from multipaxos.instruments.invariants.names import AGREEMENT, NEWEST_USERS, ONE_CHAIN, PROGRESS
 from multipaxos.instruments.invariants.quorums import format_names
 from multipaxos.instruments.invariants.violation import InvariantViolation, server_violation
@@ -40,6 +39,7 @@ from multipaxos.instruments.simulation.operations.users import UsersFiles
 from multipaxos.instruments.simulation.workloads.commands import command_generator_for
 from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.version_gates import SinceVersion
 from multipaxos.strategies.forwarding import Forwarding
 from multipaxos.strategies.recovery import Recovering
 from multipaxos.strategies.rejoin import JOIN_LAG_LINKS_MAX
@@ -570,8 +570,7 @@ class Runbook:
         users = self._users
         # Without forwarding, a server's proposal waits for as long as another server is master.
         all_forward = all(issubclass(cluster.class_of(uid), Forwarding) for uid in cluster.uids)
-        # USERS_RELEASE is the first version that replicates the users file.
-        if not all_forward or self._membership.rules.machine_version < USERS_RELEASE:
+        if not all_forward or self._membership.rules.machine_version < SinceVersion.SHARED_USERS:
             return
         old = users.newest_version + 1
         new = users.newest_version + 2

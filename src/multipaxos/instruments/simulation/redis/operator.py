@@ -1,4 +1,4 @@
-"""Simulates an operator who restarts servers and finishes an upgrade while Redis clients work."""
+"""Simulates an operator who restarts servers while Redis clients work."""
 
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -8,8 +8,6 @@ from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.redis.node import SimulatedClientPort
-from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
-from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
 DOWN_SECONDS = 0.02
 """How long a server is down for its restart."""
@@ -69,19 +67,3 @@ class RollingRestarts:
     def _start(self, uid: PeerID) -> None:
         if uid not in self._nemesis.failed_servers:
             self._cluster.start(uid)
-
-
-def finish_upgrade_command(config_version: int) -> RawCommand:
-    """
-    Return the request that ``multipaxos upgrade finish`` sends to enable the newest features.
-
-    *config_version* is the link that last changed the cluster's rules.
-    """
-    return (
-        b"MULTIPAXOS",
-        b"RULES",
-        b"SET",
-        b"%d" % config_version,
-        b"machine_version",
-        b"%d" % NEWEST_VERSION,
-    )

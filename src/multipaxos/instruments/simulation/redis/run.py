@@ -50,7 +50,7 @@ from multipaxos.instruments.simulation.redis.head_of_line_blocking import HeadOf
 from multipaxos.instruments.simulation.redis.lost_replies import LostReplyInjector
 from multipaxos.instruments.simulation.redis.node import SimulatedClientPort, SimulatedNode
 from multipaxos.instruments.simulation.redis.operation_runner import OperationRunner
-from multipaxos.instruments.simulation.redis.operator import RollingRestarts, finish_upgrade_command
+from multipaxos.instruments.simulation.redis.operator import RollingRestarts
 from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
 from multipaxos.instruments.simulation.redis.record import (
     ClientRecording,
@@ -158,7 +158,6 @@ class RedisRun:
             may_drop_connections=any(limit.drops_connections for limit in limits),
             limit_errors=limit_errors,
             forgets_scripts=SCRIPT_CACHE_LIMIT in self.environment.thresholds,
-            began_on_old_version=plan.first_version is not None,
         )
         cluster.build_service = self._build_node
         cluster.watch(self, LostReplyInjector(plan, nemesis, self._proxies))
@@ -172,8 +171,6 @@ class RedisRun:
         # All processes of a server get the same seed, so that it stays equally slow or fast when a
         # restart is removed to shrink a failing run.
         rng = Random(f"{self._plan.seed}/{server.uid}/node")
-        # A run that tests an upgrade pins the old state machine version at first.
-        process.replica.holds_version = self._plan.first_version is not None
         port = self._ports[server.uid]
         node = SimulatedNode(process, environment.config, rng, self._send_subscriber_counts)
         port.node = node
@@ -268,12 +265,7 @@ class RedisRun:
         endpoints: Sequence[Endpoint]
         endpoints = self._proxies if operation.is_proxied else [*self._ports.values()]
         endpoint = endpoints[operation.server_selector % len(endpoints)]
-        cluster_config = self._cluster.charter
         match operation.kind:
-            case "upgrade" if self._allowed_errors.began_on_old_version and cluster_config:
-                config_version = cluster_config.since
-                upgrade_command = finish_upgrade_command(config_version)
-                self._send_requests(endpoint, "question", [upgrade_command])
             case "switch master" if self._allowed_errors.has_faults and self._plan.bug is None:
                 self._restarts.toggle_master_election()
             case "disturbance":  # Commands that disrupt other clients, and so count as faults.
@@ -366,7 +358,7 @@ class RedisRun:
     def _check_latency(self, endpoints: Sequence[Endpoint]) -> None:
         """In some runs, look for needless waits: in a failover, or else behind a slow script."""
         rng = Random(f"{self._plan.seed}/waits")
-        if rng.random() >= LATENCY_CHECK_FRACTION or self._allowed_errors.began_on_old_version:
+        if rng.random() >= LATENCY_CHECK_FRACTION:
             return
         if self._allowed_errors.has_faults:
             check_failover(self._nemesis, self._write_at, rng)
@@ -438,10 +430,7 @@ class RedisRun:
             # While a proxy moves, two servers count its subscribers for a moment.
             while any(proxy.may_switch_server_within(PROXY_SWITCH_SECONDS) for proxy in proxies):
                 self._cluster.run_for(PROXY_SWITCH_SECONDS)
-            # Before an upgrade is finished, a server may count only its own subscribers.
-            expected = {}
-            if not self._allowed_errors.began_on_old_version:
-                expected = expected_pubsub_replies(self.record, has_partition=has_partition)
+            expected = expected_pubsub_replies(self.record, has_partition=has_partition)
             lease_holders = (server.uid for server in self._cluster.live() if server.replica.lease)
             master = next(lease_holders, None)
             if master and endpoint.name not in PROXIES:

@@ -2,7 +2,6 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from math import inf
 from random import Random
@@ -83,7 +82,6 @@ class ClusterAssembly(ABC):
         tolerant: bool = False,
         founders: Sequence[PeerID] | None = None,
         inherited: bool = False,
-        first_version: int | None = None,
         messengers: MessengerFactory | None = None,
     ) -> None:
         """
@@ -92,12 +90,9 @@ class ClusterAssembly(ABC):
         The *founders* (by default, all servers) are listed in every server's configuration. Any
         other server knows only the founders and itself, and may be added as a member later.
 
-        If *founded* is true, the founding is already on the founders' disks. Two more options then
-        apply:
-
-        - *first_version* is the version of the command set to start with, by default the newest.
-        - If *inherited* is true, link 0 looks as if an older release had written it, so the log
-          does not record the cluster's members yet.
+        If *founded* is true, the founding is already on the founders' disks. If *inherited* is
+        true as well, it looks as if the first release had written it, so the log does not record
+        the cluster's members yet.
 
         Servers use *replica_class* and *settings*, unless *equipment* gives them a class and
         settings of their own. Without *replica_class*, it is composed of the named *strategies*.
@@ -197,7 +192,7 @@ class ClusterAssembly(ABC):
         self.is_manual = manual
         self.is_founded = founded
         if founded:
-            bootstrap_chain(self, records_members=not inherited, version=first_version)
+            bootstrap_chain(self, records_members=not inherited)
 
     @property
     def invariants(self) -> Invariants:
@@ -327,19 +322,14 @@ class ClusterAssembly(ABC):
         )
 
 
-def bootstrap_chain(
-    cluster: ClusterAssembly, *, records_members: bool = True, version: int | None = None
-) -> None:
+def bootstrap_chain(cluster: ClusterAssembly, *, records_members: bool = True) -> None:
     """Save link 0 on the disks of the initial members, so that they start at link 1."""
     # Each founder's name and birth.
     founders = tuple((uid, f"birth-of-{uid}") for uid in cluster.founders)
     founder = throwaway_server(
         cluster.replica_class, cluster.founders, cluster.settings, cluster.machine
     )
-    defaults = founder.first_rules()
-    replicated_settings = None
-    if records_members:
-        replicated_settings = replace(defaults, machine_version=version or defaults.machine_version)
+    replicated_settings = founder.first_rules() if records_members else None
     founding = Founding(
         chain_id=FOUNDED_CHAIN,
         machine_kind=cluster.machine.kind,

@@ -24,8 +24,6 @@ The prefixes of the errors that any script may get, even in a run without faults
 
 A server may not know the script's digest, or other clients may keep changing a slow script's keys.
 """
-UPGRADE_ERRORS = ("upgrade", "unknown command", "DB index")
-"""Substrings of the errors for a feature that a cluster lacks until its upgrade is finished."""
 
 
 @dataclass(kw_only=True)
@@ -46,8 +44,6 @@ class AllowedErrors:
     """Substrings of the errors that the run's lowered limits may cause."""
     forgets_scripts: bool = False
     """Whether a running server may forget a script, because of SCRIPT FLUSH or a small cache."""
-    began_on_old_version: bool = False
-    """Whether the cluster started the run with an older version of the command set."""
     forgotten_requests: set[RequestID] = field(default_factory=set)
     """The requests for which a server has answered that it no longer knows the result."""
     forgotten_commands: set[Command] = field(default_factory=set)
@@ -56,9 +52,6 @@ class AllowedErrors:
     def find_allowed_error(self, call: RecordedCall) -> str | None:
         """Return the first allowed error in the replies to *call*; None if there is none."""
         is_exposed_to_faults = self._is_exposed_to_faults(call.connection)
-        substrings = list(self.limit_errors)
-        if self.began_on_old_version:
-            substrings.extend(UPGRADE_ERRORS)
         # NOPERM is allowed only for SELECT, subscriptions and our change feed, MULTIPAXOS WATCH.
         # For any other command, the reference model predicts whether it is permitted. Only the
         # ACL user "limited" lacks permissions.
@@ -66,9 +59,6 @@ class AllowedErrors:
         is_change_watch = arguments[:2] == WATCH_CHANGES
         is_unpredicted = arguments[0].endswith((b"SELECT", b"SUBSCRIBE")) or is_change_watch
         may_lack_permission = is_unpredicted and call.connection.route.user == "limited"
-        # Allow a syntax error in a transaction if the cluster began with an older version of the
-        # command set. That version refuses the whole transaction if one command uses newer syntax.
-        may_be_too_new = self.began_on_old_version and call.is_transaction
         for error in _errors_in(call.replies):
             if FORGOTTEN.reason in error and not self._may_be_forgotten(call, error):
                 continue
@@ -76,8 +66,7 @@ class AllowedErrors:
                 error.startswith(SCRIPT_ERRORS)
                 or (may_lack_permission and error.startswith("NOPERM"))
                 or (is_exposed_to_faults and error.startswith(FAULT_ERRORS))
-                or (may_be_too_new and error.startswith("ERR syntax"))
-                or any(substring in error for substring in substrings)
+                or any(substring in error for substring in self.limit_errors)
             ):
                 return error
         return None
@@ -92,10 +81,7 @@ class AllowedErrors:
         is_subscriber = any(name.endswith(b"SUBSCRIBE") for name in command_names)
         may_miss_messages = is_subscriber and (self.has_faults or self.has_snapshots)
         return (
-            self.may_drop_connections
-            or may_miss_messages
-            or self._is_exposed_to_faults(connection)
-            or self.began_on_old_version
+            self.may_drop_connections or may_miss_messages or self._is_exposed_to_faults(connection)
         )
 
     def _may_be_forgotten(self, call: RecordedCall, error: str) -> bool:

@@ -20,7 +20,6 @@ from multipaxos.instruments.simulation.redis.checker.history import History, His
 from multipaxos.instruments.simulation.redis.record import RecordedCall
 from multipaxos.machines.keyspace.databases import append_database
 from multipaxos.machines.texts import bytes_of
-from multipaxos.machines.versions.conversions import output_in_newest_format
 
 Strings = dict[bytes, bytes]
 """The keys that hold strings, with their values."""
@@ -81,9 +80,7 @@ class ChangeFeedChecker:
             str(key): point.execute(append_database(("GET", str(key)), database))[1] for key in keys
         }
         return {
-            bytes_of(output_in_newest_format(machine, key)): bytes_of(
-                output_in_newest_format(machine, value)
-            )
+            bytes_of(key): bytes_of(value)
             for key, value in values.items()
             if isinstance(value, str)
         }

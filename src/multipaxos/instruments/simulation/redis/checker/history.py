@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, cast
 
 from multipaxos.chain.links import RequestID, updates_in
 from multipaxos.instruments.invariants.applied_state import AppliedStateChecker
-from multipaxos.machines.charter import MULTIPAXOS, version_of_machine
+from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.commands import stream_groups
 from multipaxos.machines.commands.waits import BLOCKING_COMMANDS
 from multipaxos.machines.execution.arguments import decode_command
@@ -82,13 +82,13 @@ def requires_client_call(write: Command, result: Result) -> bool:
 class History:
     """All states of the replay, and the transitions between them."""
 
-    def __init__(self, applied: AppliedStateChecker, newest_machine: StateMachine) -> None:
-        """Replay the links in *applied*. *newest_machine* also provides the older versions."""
+    def __init__(self, applied: AppliedStateChecker, machine: StateMachine) -> None:
+        """Replay the links in *applied*."""
         self._applied = applied
-        self._newest_machine = newest_machine
+        self._machine = machine
         self.transitions: list[Transition] = []
         """``transitions[i]`` leads from ``points[i]`` to ``points[i + 1]``."""
-        self.points = [HistoryPoint(self._machine_after(0), newest_machine.initial())]
+        self.points = [HistoryPoint(self._machine_after(0), machine.initial())]
         self.failed_writes: list[Command] = []
         """The writes that failed on the servers, as when the store was full. Replay skips them."""
         for link in range(1, applied.model.length):
@@ -109,27 +109,12 @@ class History:
             for update in updates
         )
 
-    def upgraded(self, point: HistoryPoint) -> HistoryPoint:
-        """Return *point* as it would be if the cluster had switched to the newest version."""
-        old = point.machine
-        new = cast("KeyedMachine", unwrap_machine(self._newest_machine).at(old.time))
-        if old.version == new.version:
-            return point
-        return HistoryPoint(new, new.upgraded_from(old.version, point.state))
-
     def _machine_after(self, link: int) -> KeyedMachine:
         prefix = self._applied.model.state_before(link + 1)
-        version = version_of_machine(prefix.charter)
-        machine = unwrap_machine(self._newest_machine.of_version(version))
-        return cast("KeyedMachine", machine.at(prefix.time))
+        return cast("KeyedMachine", unwrap_machine(self._machine).at(prefix.time))
 
     def _replay_link(self, link: int) -> None:
-        """
-        Replay the log entry number *link*, and append the resulting steps and states.
-
-        If the entry changes the version of the state machine, the entry's own writes still run
-        under the old version.
-        """
+        """Replay the log entry number *link*, and append the resulting steps and states."""
         old = self.points[-1].machine
         new = self._machine_after(link)
         for request, time, write in self._writes_in(link):
@@ -142,11 +127,9 @@ class History:
         self._set_machine(link, new)
 
     def _set_machine(self, link: int, machine: KeyedMachine) -> None:
-        """Switch to *machine*, and record that as a step, if the time or version has changed."""
+        """Switch to *machine*, and record that as a step, if the time has changed."""
         old, state = self.points[-1]
-        if (old.version, old.time) != (machine.version, machine.time):
-            if old.version != machine.version:
-                state = machine.upgraded_from(old.version, state)
+        if old.time != machine.time:
             self.transitions.append(Transition(link))
             self.points.append(HistoryPoint(machine, state))
 

@@ -55,10 +55,8 @@ from multipaxos.machines.commands.waits import (
 )
 from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.databases import split_database
-from multipaxos.machines.pipelines import supports_watches
 from multipaxos.machines.state_machine import EXPIRED, Command, Failure
 from multipaxos.machines.texts import bytes_of
-from multipaxos.machines.versions.definitions import with_durations, without_size_limits
 
 T = TypeVar("T")
 
@@ -283,19 +281,6 @@ class LinearizationSearch:
                 yield from self._model.predict(call, point, arguments)
             return
         yield from self._model.predict(call, point)
-        first = self._history.points[self._earliest_index[call]].machine
-        if first.version < point.machine.version:
-            # Under an earlier version of the state machine, a script runs before its log entry is
-            # committed. The cluster may be upgraded between those two moments, so also try the
-            # version that the cluster had when the call began.
-            older = point._replace(machine=first.at(point.machine.time))
-            yield from self._model.predict(call, older)
-        if self._model.blocking_wait(call):
-            # A blocking command need not reach the state machine until there is data. So a cluster
-            # whose version lacks the command's syntax may let it time out instead of refusing it.
-            # To allow for that, also try the newest version, for outcomes that write nothing.
-            upgraded = self._model.predict(call, self._history.upgraded(point))
-            yield from (outcome for outcome in upgraded if not outcome.writes)
 
     def _xread_variants(self, call: RecordedCall, index: int) -> list[RawCommand]:
         """
@@ -343,7 +328,7 @@ class LinearizationSearch:
                 transition = self._transition_at(end)
             if transition.request != first.request:
                 return None
-            if transition.command not in _logged_forms(write):
+            if transition.command != write:
                 return None
             end += 1
         return end
@@ -357,12 +342,9 @@ class LinearizationSearch:
         """
         history = self._history
         assert watch.returned is not None, "it has a reply"
-        # Skip this check under earlier versions of the state machine. Their WATCH compares values,
-        # so it is allowed to miss a write that was undone later.
-        is_exact = supports_watches(history.points[self._earliest_index[watch]].machine)
         has_run = call in self._indeterminate or isinstance(call.replies[-1], list)
         since = history.index_after_links(watch.returned.committed_links)
-        return is_exact and has_run and watches.is_watched_key_written(watch, history, since, index)
+        return has_run and watches.is_watched_key_written(watch, history, since, index)
 
     # -- explaining a failure ----------------------------------------------------------------------
 
@@ -415,18 +397,6 @@ class LinearizationSearch:
         if not outcome.writes:
             return "only at a moment when an earlier call of its client had not ended"
         return f"the links lack its {' and '.join(map(format_command, outcome.writes))}"
-
-
-def _logged_forms(write: Command) -> Iterator[Command]:
-    """
-    Yield the forms in which the log may hold *write*.
-
-    While a server does not know the cluster's state machine version, it uses a form that every
-    version understands. That form has no limit on the size of values, and no absolute expiry time.
-    """
-    yield write
-    yield with_durations(write)
-    yield with_durations(without_size_limits(write))
 
 
 def _overdue_call(candidate: Candidate, transition: Transition) -> RecordedCall | None:

@@ -21,7 +21,6 @@ from multipaxos.machines.keyspace.injected_arguments import split_injected
 from multipaxos.machines.keyspace.quota import MIB, is_over_quota, measure_state
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import State
-from multipaxos.machines.version_gates import SinceVersion
 from multipaxos.runtime.node.quota_reserve import RESERVE_MIB_MIN
 
 _EXEMPT_COMMANDS = {
@@ -35,10 +34,6 @@ def check_quota(applied: AppliedStateChecker) -> None:
     """Check each request in the replicated log. Raises InvariantViolation."""
     model = applied.model
     for link in range(1, model.length):
-        if model.machine_for_link(link).version < SinceVersion.EXPLICIT_QUOTA_RESERVE:
-            # Skip this log entry: earlier versions of the state machine have other rules about how
-            # far a request may exceed the quota.
-            continue
         after = model.state_before(link + 1)
         updates = updates_in(applied.votes.chosen[link].value)
         state_pairs = pairwise((*after.intermediate_states, after.value))

@@ -26,7 +26,6 @@ from multipaxos.machines.commands.stream_info import reports_stream_idle_times
 from multipaxos.machines.commands.waits import BlockingWait, parse_wait
 from multipaxos.machines.keyed_machine import COMMANDS, KeyedMachine
 from multipaxos.machines.keyspace.entries import SECOND
-from multipaxos.machines.pipelines import supports_script_effects
 from multipaxos.machines.state_machine import Command, Failure, Result
 
 OK = TypedReply(b"+", b"OK")
@@ -312,14 +311,7 @@ class _Execution:
             # recorded there. The master answers other reads using its own clock, which may be ahead
             # of that time. So for those reads, allow times up to ``latest``.
             return [] if reports_stream_idle_times(read) else [latest]
-        if supports_script_effects(machine):
-            # A script sees exactly the time of its log entry.
-            return []
-        # Under earlier versions of the state machine, a server runs a script before the script's
-        # log entry is committed. So the script may have seen any time during the call.
-        duration = round((returned.seconds - called.seconds) * SECOND)
-        earliest = max(0, machine.time - duration)
-        return [earliest, latest]
+        return []  # A script sees exactly the time of its log entry.
 
 
 def reply_matches(reply: Any, expected: Any) -> bool:

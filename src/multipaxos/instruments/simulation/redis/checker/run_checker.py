@@ -128,18 +128,12 @@ class RunChecker:
         """
         Return whether *call* is an aborted transaction whose abort needs no write to justify it.
 
-        A server may abort a transaction without any write to a watched key in two cases:
-
-        - The server has forgotten which keys were written since the WATCH.
-        - The cluster started the run with an older version of the command set.
+        A server also aborts it if it has forgotten which keys were written since the WATCH.
         """
         watch = watches.watch_before(call)
         if watch is None or not watches.is_aborted(call):
             return False
-        return (
-            self.allowed_errors.began_on_old_version
-            or self.write_history_trimmed_to >= watch.called.committed_links - 1
-        )
+        return self.write_history_trimmed_to >= watch.called.committed_links - 1
 
     def _check_error(self, call: RecordedCall) -> None:
         """Check that *call*, which has no allowed error, did not get one of NON_REDIS_ERRORS."""

@@ -73,7 +73,6 @@ OPERATION_WEIGHTS: Mapping[str, float] = {
     "question": 1.5,  # Introspection commands, such as INFO.
     "filling": 2,  # Setup commands, which create data of one type.
     "disturbance": 0.2,  # A disruptive command, such as CLIENT KILL.
-    "upgrade": 0.2,  # Switches the cluster to the newest state machine version.
     "switch master": 0.08,  # Turns master election on or off.
     "restart": 0.03,
 }

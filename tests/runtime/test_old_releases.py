@@ -1,0 +1,98 @@
+"""A server serves neither an old version of the state machine, nor a peer of an old release."""
+
+import json
+from typing import Any
+
+import pytest
+from harness.virtual.cluster import Cluster
+
+from multipaxos.chain.links import Code, Outcome, Refused, RequestID, Unknown
+from multipaxos.machines.version_gates import NEWEST_VERSION
+
+CURE = "'multipaxos upgrade finish'"
+
+
+def finish_upgrade(cluster: Cluster) -> None:
+    since = json.loads(cluster.server.status())["charter_since"]
+    cluster.ask(f"MULTIPAXOS RULES SET {since} machine_version {NEWEST_VERSION}")
+    cluster.run_until_serving()
+
+
+def submit(cluster: Cluster, uid: str, *command: str) -> list[Outcome]:
+    outcomes: list[Outcome] = []
+    cluster.servers[uid].requests.submit(RequestID("c", 1), command, outcomes.append)
+    cluster.run()
+    return outcomes
+
+
+@pytest.mark.parametrize("version", [2, 7, 10])
+def test_a_held_cluster_serves_once_it_has_switched(version: int) -> None:
+    cluster = Cluster(version=version)
+
+    for uid, server in cluster.servers.items():
+        assert f"version {version} of its state machine" in str(server.why_not_ready())
+        assert CURE in server.alarms()["MultipaxosServerMissing"]
+        assert CURE in str(cluster.ask("SET key old", uid))
+    finish_upgrade(cluster)
+
+    assert cluster.ask("SETNX key new") == 1
+    assert not cluster.server.alarms()
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["GET key"],
+        ["KEYS *"],
+        ["FLUSHALL"],
+        ["BLPOP list 0"],
+        ["WATCH key"],
+        ["EVAL return(1) 0"],
+        ["SELECT 3", "RPUSH list a"],
+        ["MULTI", "SET key value", "EXEC"],
+        ["READONLY", "GET key"],
+        ["READONLY", "KEYS *"],
+    ],
+    ids=" ".join,
+)
+def test_a_held_cluster_refuses_each_kind_of_request(commands: list[str]) -> None:
+    cluster = Cluster(version=6)
+    client = cluster.connect("A")
+
+    replies = [client.ask(*command.split()) for command in commands]
+
+    assert str(replies[-1]).startswith("REFUSED")
+    assert CURE in str(replies[-1])
+
+
+def test_the_client_library_may_retry_until_the_switch() -> None:
+    (outcome,) = submit(Cluster(version=10), "A", "SET", "key", "value")
+
+    assert isinstance(outcome, Refused)
+    assert outcome.code is Code.BUSY
+
+
+def test_a_held_cluster_gives_a_backup() -> None:
+    client = Cluster(version=7).connect("A")
+
+    assert isinstance(client.ask("MULTIPAXOS", "BACKUP"), int)
+    chunk: Any = client.ask("MULTIPAXOS", "BACKUP", "NEXT")
+
+    assert json.loads(chunk.splitlines()[0])["version"] == 7
+
+
+@pytest.mark.parametrize("has_master", [True, False])
+def test_a_write_that_waited_at_an_empty_server_is_not_applied_by_an_old_version(
+    has_master: bool,
+) -> None:
+    cluster = Cluster(version=3, has_master=has_master)
+    cluster.cut_off = {"C"}
+    cluster.restart("C", None)
+    outcomes = submit(cluster, "C", "SET", "key", "value")
+
+    cluster.cut_off = set()
+    cluster.run(30)
+
+    assert [type(outcome) for outcome in outcomes] == [Unknown]
+    assert cluster.servers["C"].replica.is_member
+    assert "SET" not in cluster.applied_commands()
