@@ -12,7 +12,7 @@ The first guarantee holds for a server with 2 GiB of memory. These can cause lon
 
 - a transaction of over four million arguments, which a server with more memory accepts;
 - a value of tens of megabytes, or at a proxy, a reply with a million stream entries;
-- a long request at an embedded server, or with SQLite or JSON storage;
+- a long request at an embedded server;
 - indexing a peer's snapshot, which takes about two seconds for 250,000 keys with an expiry;
 - a garbage collection, which takes half a second for a million keys.
 """

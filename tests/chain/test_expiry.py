@@ -10,7 +10,6 @@ from multipaxos.machines.keyspace.entries import ATTACHED
 from multipaxos.machines.maps import Map
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure, Result, apply_safely
-from multipaxos.machines.versions.definitions import with_durations
 
 SECOND = 1_000_000
 NOW = 100 * SECOND
@@ -163,28 +162,6 @@ def test_a_command_does_what_redis_does(
 )
 def test_invalid_arguments_get_the_errors_of_redis(command: str, expected_error: str) -> None:
     assert Dictionary().refusal(tuple(command.split())) == expected_error
-
-
-@pytest.mark.parametrize(
-    "command, expected",
-    [
-        ("EXPIREAT k 15 XX", "PEXPIRE k 10000 XX"),
-        ("PEXPIREAT k 1", "PEXPIRE k -1"),
-        ("SET k v EXAT 15 NX", "SET k v PX 10000 NX"),
-        ("SET k v PXAT 1", "SET k v PX 1"),
-        ("GETEX k EXAT 15", "GETEX k PX 10000"),
-        ("EXPIRETIME k", "EXPIRETIME k 5000"),
-        ("SET k v EXAT x", "SET k v EXAT x"),
-        ("SET EXAT 15", "SET EXAT 15"),
-    ],
-)
-def test_the_receiving_server_turns_absolute_times_into_durations(
-    command: str, expected: str
-) -> None:
-    """Wall clocks differ between servers and can be reset, so the chain does not use them."""
-    assert with_durations(Dictionary().dated(tuple(command.split()), 5000)) == tuple(
-        expected.split()
-    )
 
 
 def run(*commands: str, before: dict[str, Any] | None = None) -> list[Result]:

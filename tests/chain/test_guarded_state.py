@@ -27,7 +27,6 @@ UNRELATED_ATTRIBUTES = {
     "instruments/invariants/refinement.py": {"self.founding"},
     "instruments/lab/explain/state_updates.py": {"server.lease", "server.votes_from"},
     "instruments/lab/explain/state.py": {"self.lease", "self.votes_from"},
-    "runtime/storage/link_rows.py": {"self.instance"},
     "speed/transfer.py": {"self.founding"},
 }
 """These attributes have the same names, but do not belong to a replica."""

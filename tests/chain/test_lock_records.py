@@ -49,6 +49,4 @@ def test_the_client_writes_lock_records_in_the_released_format(name: str) -> Non
 
     assert record == json.dumps({"holder": name, "since": "17", "hold": "5f"}, ensure_ascii=False)
     assert parse_holder(lock_records.mark_lost(record)) == name
-    assert LockRecord(token=7, owner=name).serialized == json.dumps(
-        {"token": 7, "owner": name, "renewals": 0}
-    )
+    assert LockRecord(token=7).serialized == json.dumps({"token": 7, "owner": None, "renewals": 0})

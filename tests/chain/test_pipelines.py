@@ -37,11 +37,6 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     changes_of,
 )
-from multipaxos.machines.versions.definitions import (
-    append_size_limits,
-    with_durations,
-    without_append_limits,
-)
 
 DICTIONARY = PipelinedMachine(Dictionary())
 
@@ -246,10 +241,8 @@ def test_each_command_of_a_transaction_gets_its_time_and_size_limit() -> None:
 
     prepared = machine.bounded(machine.dated(transaction, 5000), 99)
 
-    commands = [("APPEND", "a", "x", "99"), ("PEXPIRE", "a", "4000")]
-    assert with_durations(prepared) == pack_transaction({"a": "1"}, commands)
-    assert with_durations(machine.dated(("EXPIREAT", "a", "9"), 5000)) == ("PEXPIRE", "a", "4000")
-    assert with_durations(("GET", "a")) == ("GET", "a")
+    commands = [("APPEND", "a", "x", "99"), ("EXPIREAT", "a", "9", "NOW", "5000")]
+    assert prepared == pack_transaction({"a": "1"}, commands)
 
 
 @pytest.mark.parametrize(
@@ -316,20 +309,6 @@ def test_a_malformed_transaction_is_refused(command: Command) -> None:
 
     assert machine.dated(command, 0) == command
     assert machine.refusal(command) is not None
-
-
-def test_the_first_release_does_not_limit_append() -> None:
-    """Servers of that release would reject the extra argument."""
-    limited_append: Command = ("APPEND", "k", "v", "100")
-    others: list[Command] = [("SET", "k", "v"), ("GET", "k")]
-
-    assert without_append_limits(limited_append) == ("APPEND", "k", "v")
-    packed = pack_pipeline([*others, limited_append], reads=False)
-    assert without_append_limits(packed) == pack_pipeline(
-        [*others, limited_append[:3]], reads=False
-    )
-    assert append_size_limits(packed) == {"100"}
-    assert append_size_limits(without_append_limits(packed)) == set()
 
 
 @pytest.mark.parametrize(

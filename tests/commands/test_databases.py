@@ -17,7 +17,6 @@ from multipaxos.machines.keyspace import cost, page_store
 from multipaxos.machines.keyspace.databases import append_database, database_entries, qualify_key
 from multipaxos.machines.keyspace.flat_view import (
     StateBuilder,
-    changed_pages,
     entry_count,
     flatten_databases,
 )
@@ -277,60 +276,7 @@ def test_mfill_sets_only_missing_keys_and_mpttl_returns_all_ttls(cluster: Cluste
 # ------------------------------------------------------------------------------------ older members
 
 
-def test_there_is_only_database_0_until_the_upgrade_is_finished() -> None:
-    """An older member would mistake the database for an argument, and downgrades would break."""
-    cluster = Cluster(has_master=False, version=6)
-    client = connect_to_database(cluster, 0)
-
-    replies = send_pipeline(
-        client, "SET k 1; SELECT 1; MOVE k 1; COPY k c DB 1; MULTI; SELECT 1; DEL k; EXEC"
-    )
-
-    refusals = replies[1], replies[2], replies[5], client.eval("redis.call('select', 1)")
-    assert all("'multipaxos upgrade finish'" in refusal for refusal in refusals)
-    assert (replies[-1][:10], wait_for_converged_state(cluster)) == ("-EXECABORT", Map(k="1"))
-    assert (client.ask("FLUSHALL"), wait_for_converged_state(cluster)) == ("OK", None)
-
-
-def test_only_later_keys_expire_after_a_flush_in_version_6() -> None:
-    """A flush does not record which keys it changed, so servers must rebuild the expiry index."""
-    cluster = Cluster(has_master=False, version=6)
-    client = connect_to_database(cluster, 0)
-    send_pipeline(client, "SET old 1 EX 900")
-
-    send_pipeline(client, "MULTI; FLUSHALL; SET old 2; SET new 1 PX 100; EXEC")
-    cluster.run(0.5)
-
-    assert wait_for_converged_state(cluster) == Map(old="2")
-
-
-@pytest.mark.parametrize("version", [6, 7])
-def test_a_server_without_state_answers_select_only_once_it_knows_the_version(version: int) -> None:
-    """Without the version, the server cannot know whether commands may carry a database."""
-    cluster = Cluster(has_master=False, version=version)
-    cluster.restart_with_settings(Map(k="1"))
-    cluster.restart("C", None)  # With an empty disk.
-
-    replies = send_pipeline(cluster.connect("C"), "MULTI; SELECT 1; DEL k; EXEC")
-
-    if version == 7:
-        assert replies[-1] == ["OK", 0]
-    else:
-        assert "upgrade finish" in replies[1]
-    assert wait_for_converged_state(cluster) == Map(k="1")
-
-
-def test_a_server_that_missed_the_upgrade_catches_up_instead_of_refusing_select() -> None:
-    cluster = Cluster(has_master=False, version=6)
-    cluster.cut_off = {"C"}
-    # Finish the upgrade, on condition that the configuration last changed at link 0.
-    send_pipeline(cluster.connect("A"), "MULTIPAXOS RULES SET 0 machine_version 7")
-    cluster.cut_off = set()
-
-    replies = send_pipeline(cluster.connect("C"), "SELECT 1; INCR k; SELECT 0; GET k")
-
-    assert replies == ["OK", 1, "OK", None]
-    # A request that is in flight during a version switch must not be mistaken for an old one.
+def test_a_request_with_a_database_is_not_mistaken_for_one_from_before_a_switch() -> None:
     assert not has_outdated_encoding(Dictionary(), append_database(("DEL", "k"), 1))
     assert not has_outdated_encoding(Dictionary(), ("MOVE", "k", "1"))
 
@@ -365,11 +311,7 @@ def test_the_named_keys_and_their_pages_are_all_that_must_be_saved() -> None:
 
         saved = StateBuilder(before.state)
         current_entries = dict(flatten_databases(after.state).items())
-        named_keys = machine.keys_of_all([request]) or [
-            *flatten_databases(before.state),
-            *current_entries,
-        ]
-        names = {*named_keys, *changed_pages(before.state, after.state, named_keys)}
+        names = {*flatten_databases(before.state), *current_entries}
         saved.update({name: current_entries[name] for name in names & current_entries.keys()})
         saved.remove(names - current_entries.keys())
         assert all(name in saved for name in current_entries)

@@ -15,7 +15,6 @@ from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.maps import Map
 from multipaxos.machines.register import FirstRegister
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.versions.definitions import with_durations
 from multipaxos.system.memory import Headroom
 
 
@@ -89,7 +88,7 @@ def test_preprocessing_leaves_an_invalid_command_unchanged() -> None:
     conflicting_options = ("SET", "k", "v", "NX", "XX", "NOW", "1")
     malformed = decode_command(machine, "TRANSACTION", [b"9", b"\xff"])
 
-    assert with_durations(conflicting_options) == conflicting_options
+    assert machine.dated(conflicting_options, 1) == conflicting_options
     assert machine.dated(("NONSENSE",), 1) == ("NONSENSE",)
     assert machine.refusal(("SET", "k", "v", "EX", "5", "NOW", "1")) == SYNTAX_ERROR
     assert machine.refusal(malformed) is not None

@@ -1,6 +1,7 @@
 """FLUSHDB and FLUSHALL delete an application's keys, but preserve a stored Valkey."""
 
 from random import Random
+from typing import cast
 
 import pytest
 from harness.virtual.cluster import Cluster
@@ -18,6 +19,7 @@ from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.quota import measure_state
 from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import pack_pipeline
+from multipaxos.machines.script_keyspace import ScriptKeyspace
 from multipaxos.valkey.stored_format import LogHead, encode_head
 
 LOG_HEAD = encode_head(LogHead()).decode()
@@ -45,18 +47,13 @@ def test_flush_preserves_the_keys_of_a_stored_valkey(flush: str, database: int) 
     wait_for_converged_state(cluster)
 
 
-@pytest.mark.parametrize("flush", FLUSHES)
-def test_flush_of_a_stored_valkey_is_refused_until_the_upgrade_is_finished(flush: str) -> None:
-    cluster = Cluster(version=9)
-    client = connect_to_database(cluster, 0)
-    client.ask_all(*(["SET", *pair] for pair in VALKEY_KEYS.items()))
-    cluster.run(1)
+def test_a_script_does_not_flush_a_stored_valkey_in_version_9() -> None:
+    """A peer of release 0.14.0 serves that version, and forwards its scripts to the master."""
+    machine = cast("Dictionary", Dictionary().of_version(9))
+    keyspace = ScriptKeyspace(machine, measure_state(Map(VALKEY_KEYS)))
 
-    first, *_, refusal, last = send_pipeline(client, f"SET a FLUSHDB; {flush}; SET b 2")
-
-    assert "multipaxos upgrade finish" in refusal
-    assert first == last == connect_to_database(cluster, 1).ask("FLUSHDB") == "OK"
-    assert client.ask("MGET", *VALKEY_KEYS) == [*VALKEY_KEYS.values()]
+    assert "multipaxos upgrade finish" in str(keyspace.apply(("FLUSHDB",)))
+    assert keyspace.writes == []
 
 
 def test_flush_preserves_the_deletion_notice() -> None:

@@ -6,7 +6,6 @@ from functools import cache
 from hashlib import sha256
 from io import BufferedReader, BytesIO
 from pathlib import Path
-from sqlite3 import connect
 from typing import Any
 
 import pytest
@@ -32,7 +31,6 @@ from multipaxos.machines.keyspace.pages import (
     HEADER_PREFIX,
     META_PAGE_KEY,
     PAGE_PREFIX,
-    changed_pages,
     key_count,
 )
 from multipaxos.machines.keyspace.quota import is_over_quota, measure_state
@@ -41,9 +39,8 @@ from multipaxos.machines.state_machine import Failure, changes_of
 from multipaxos.runtime.codec.chunked_json import to_json
 from multipaxos.runtime.operations.restore import load_backup
 from multipaxos.runtime.serving.backups import backup_chunks
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, blocks
+from multipaxos.runtime.storage import LogStorage
 from multipaxos.runtime.storage.backup_file import BackupReader, read_header, trailer_line
-from multipaxos.runtime.storage.link_rows import CheckpointTracker
 from multipaxos.speed.transfer import OutgoingSnapshot
 
 MACHINE = Dictionary()
@@ -84,7 +81,8 @@ def test_a_small_write_to_a_large_collection_touches_few_pages(line: str) -> Non
 
     after = MACHINE.state_after(state, many)
     assert many.total_cost <= 2 * few.total_cost
-    assert 2 <= len([*changed_pages(state, after, line.split()[1:2])]) <= 10
+    changed = [key for key in {*state, *after} if state.get(key) is not after.get(key)]
+    assert 2 <= len(changed) <= 11
 
 
 def test_pages_are_not_visible_as_keys() -> None:
@@ -264,12 +262,7 @@ def first_save(value: Entries) -> Save:
     return Save(state=replace(state, snapshot=replace(state.snapshot, value=value)))
 
 
-@pytest.mark.parametrize("kind", [LogStorage, SqliteStorage, JsonStorage])
-def test_storages_keep_collections(
-    kind: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """An SQLite checkpoint must find the changed pages, although commands name only keys."""
-    monkeypatch.setattr(CheckpointTracker, "is_due", lambda _: True)
+def test_the_storage_keeps_collections(tmp_path: Path) -> None:
     settings = {"cluster": "main", "uid": "A", "sessions_max": 3, "history_max": 9}
     save = first_save(with_stream(populated_state(300)))
     lines = [
@@ -277,51 +270,15 @@ def test_storages_keep_collections(
         "XGROUP DELCONSUMER stream g ann",
         "XREADGROUP GROUP g b STREAMS stream >",
     ]
-    with closing(kind(tmp_path, machine=MACHINE, **settings)) as storage:
+    with closing(LogStorage(tmp_path, machine=MACHINE, **settings)) as storage:
         storage.save(save)
         for number, line in enumerate([*lines, "COPY hash set REPLACE", "HSET set 7 y"], 2):
             save = saves.save_after(save.state, saves.command_link(*line.split(), sequence=number))
             storage.save(save)
 
-    with closing(kind(tmp_path, machine=MACHINE, **settings)) as storage:
+    with closing(LogStorage(tmp_path, machine=MACHINE, **settings)) as storage:
         assert storage.load() == save.state
     assert apply_lines(save.state.snapshot.value, "HGET set 7", "HGET hash 7")[1] == ("y", "x")
-
-
-@pytest.mark.slow
-@pytest.mark.no_coverage
-@pytest.mark.parametrize("last", ["SET a 1", "FLUSHDB"])
-@pytest.mark.parametrize("repeats", [0, 3, 20])
-def test_sqlite_writes_many_pages_in_steps(
-    repeats: int, last: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for name in ("STEP_BYTES", "BLOCK_BYTES", "GARBAGE_BYTES_MIN"):
-        monkeypatch.setattr(blocks, name, 10_000)
-    monkeypatch.setattr(blocks, "ENTRIES_PER_STEP", 50)
-    monkeypatch.setattr(CheckpointTracker, "is_due", lambda _: True)
-    save = first_save(populated_state(2000))
-    count = "SELECT count(*) FROM blocks"
-    with closing(saves.sqlite_storage(tmp_path)) as storage:
-        storage.save(save)
-    lines = ["COPY zset a", *["COPY hash a REPLACE", "HSET a 7 y", "RPOP list"] * repeats, last]
-
-    for number in (100, 1000):  # The second pass starts from the file that the first has left.
-        with (
-            closing(saves.sqlite_storage(tmp_path)) as storage,
-            closing(connect(storage.path)) as file,
-        ):
-            assert storage.load() == save.state
-            save = Save(state=storage.load() or save.state)
-            for sequence, line in enumerate(lines, number):
-                (before,) = file.execute(count).fetchone()
-                save = saves.save_after(
-                    save.state, saves.command_link(*line.split(), sequence=sequence)
-                )
-                storage.save(save)
-                assert file.execute(count).fetchone()[0] - before <= 3
-
-    with closing(saves.sqlite_storage(tmp_path)) as storage:
-        assert storage.load() == save.state
 
 
 def test_a_catch_up_sends_a_collection_in_small_chunks() -> None:

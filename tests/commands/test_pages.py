@@ -19,7 +19,6 @@ from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import (
     META_PAGE_KEY,
     PAGE_PREFIX,
-    changed_pages,
     collection_header,
     key_count,
 )
@@ -234,7 +233,6 @@ def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
 
         tester.check(Keyspace(state, 0, CURRENT_ENCODING), named_keys[0])
         differing = {key for key in {*before, *state} if before.get(key) is not state.get(key)}
-        assert differing <= {*named_keys, *changed_pages(before, state, named_keys)}
         old_pages = [before[key][0] for key in differing & {*before} if key.startswith(PAGE_PREFIX)]
         assert keyspace.replaced_bytes >= sum(
             len(page) for page in old_pages if isinstance(page, str)

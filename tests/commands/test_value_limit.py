@@ -11,11 +11,9 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.maps import Map
-from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT, VALUE_LIMIT_DEFAULT
-from multipaxos.machines.versions.conversions import downgrade_command
 
 UNCHECKED_COMMANDS = DeclarationTable()
 OVERSIZED_VALUE = "x" * (VALUE_LIMIT_DEFAULT + 1)
@@ -97,8 +95,7 @@ def test_an_oversized_lock_wait_queue_shrinks_but_does_not_grow() -> None:
     assert Dictionary().of_version(4).apply(state, acquire)[0]["line"][0] == f"{wait_queue}y:2 "
 
 
-def test_the_injected_limit_is_not_a_key_and_is_removed_for_older_versions() -> None:
-    """Older servers would refuse a command that has the extra argument."""
+def test_the_injected_limit_is_not_a_key() -> None:
     machine = Dictionary()
     command = ("COPY", "a", "b")
     limited = machine.bounded(command, 9)  # Injects a size limit of 9 bytes.
@@ -110,6 +107,3 @@ def test_the_injected_limit_is_not_a_key_and_is_removed_for_older_versions() -> 
     # dated() injects the time of day, into commands that need it.
     assert machine.bounded(limited, 9) == machine.dated(limited, 1) == limited != command
     assert machine.keys(machine.bounded(("PAD", "1", "a"), 9)) == ("a",)
-    assert downgrade_command(machine_v4, limited) == command
-    pipeline = pack_pipeline([limited], reads=False)
-    assert downgrade_command(machine_v4, pipeline) == pack_pipeline([command], reads=False)

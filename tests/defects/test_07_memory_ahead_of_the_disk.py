@@ -13,7 +13,7 @@ from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage import JsonStorage, SqliteStorage
+from multipaxos.runtime.storage import LogStorage
 
 
 def test_a_server_that_cannot_save_sends_nothing_and_halts() -> None:
@@ -55,12 +55,9 @@ def test_a_proposer_that_cannot_save_sends_no_prepare() -> None:
     assert 1 not in cluster.invariants.chosen  # Link 1 is undecided.
 
 
-@pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
-def test_a_storage_refuses_all_saves_after_a_failed_one(
-    kind: type[SqliteStorage | JsonStorage], tmp_path: Path
-) -> None:
-    def open_storage() -> SqliteStorage | JsonStorage:
-        return kind(
+def test_a_storage_refuses_all_saves_after_a_failed_one(tmp_path: Path) -> None:
+    def open_storage() -> LogStorage:
+        return LogStorage(
             tmp_path, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=10
         )
 

@@ -16,7 +16,7 @@ from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import WhereAreYou
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage import JsonStorage, SqliteStorage
+from multipaxos.runtime.storage import LogStorage
 
 
 def test_a_wiped_server_does_not_help_to_choose_a_second_value() -> None:
@@ -84,12 +84,9 @@ def test_a_wiped_server_votes_on_no_link_that_it_may_have_voted_on() -> None:
     assert min(votes) == open_link + 1
 
 
-@pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
-def test_the_real_storages_tell_a_missing_file_from_a_damaged_one(
-    kind: type[SqliteStorage | JsonStorage], tmp_path: Path
-) -> None:
-    def open_storage() -> SqliteStorage | JsonStorage:
-        return kind(
+def test_the_real_storages_tell_a_missing_file_from_a_damaged_one(tmp_path: Path) -> None:
+    def open_storage() -> LogStorage:
+        return LogStorage(
             tmp_path, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=10
         )
 

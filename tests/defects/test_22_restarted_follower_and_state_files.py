@@ -17,17 +17,15 @@ from multipaxos.chain.links import DurableState
 from multipaxos.composition import compose
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage import JsonStorage, SqliteStorage
+from multipaxos.runtime.storage import LogStorage
 
-AnyStorage = SqliteStorage | JsonStorage
-STORAGES = pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
 # `instance` is the link in progress, and `votes_from` the first link that A may vote on.
 STATE = DurableState(birth="b", instance=7, votes_from=3)
 
 
-def open_storage(kind: type[AnyStorage], directory: Path) -> AnyStorage:
-    """Return a new storage of *kind* for server A."""
-    return kind(
+def open_storage(directory: Path) -> LogStorage:
+    """Return a new storage for server A."""
+    return LogStorage(
         directory, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=10
     )
 
@@ -56,11 +54,8 @@ def test_a_restarted_follower_knows_the_master(restarted_as: tuple[str, ...]) ->
     assert cluster.events("lease ended") == []
 
 
-@STORAGES
-def test_a_crash_while_the_file_is_made_does_not_stop_the_next_start(
-    kind: type[AnyStorage], tmp_path: Path
-) -> None:
-    storage = open_storage(kind, tmp_path)
+def test_a_crash_while_the_file_is_made_does_not_stop_the_next_start(tmp_path: Path) -> None:
+    storage = open_storage(tmp_path)
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))
     try:
@@ -71,40 +66,36 @@ def test_a_crash_while_the_file_is_made_does_not_stop_the_next_start(
     storage.close()
     leftover_names = [path.name for path in tmp_path.iterdir()]
 
-    reopened = open_storage(kind, tmp_path)
+    reopened = open_storage(tmp_path)
 
     assert reopened.path.name + ".new" in leftover_names
     assert reopened.path.name not in leftover_names
     assert reopened.load() is None
     reopened.save(Save(state=STATE))
     reopened.close()
-    once_more = open_storage(kind, tmp_path)
+    once_more = open_storage(tmp_path)
     assert once_more.load() == STATE
     once_more.close()
 
 
-@STORAGES
-def test_an_empty_file_counts_as_damaged_not_as_missing(
-    kind: type[AnyStorage], tmp_path: Path
-) -> None:
-    storage = open_storage(kind, tmp_path)
+def test_an_empty_file_counts_as_damaged_not_as_missing(tmp_path: Path) -> None:
+    storage = open_storage(tmp_path)
     storage.path.touch()
 
     with pytest.raises(StorageError) as refused:
         storage.load()
     storage.path.rename(tmp_path / "away")
 
-    assert "is damaged: it is empty" in str(refused.value)
+    assert "is damaged" in str(refused.value)
     assert "You can move the file away and start A without state" in str(refused.value)
     assert storage.load() is None
     storage.close()
 
 
-@STORAGES
-def test_one_process_at_a_time_holds_a_state_file(kind: type[AnyStorage], tmp_path: Path) -> None:
-    first = open_storage(kind, tmp_path)
+def test_one_process_at_a_time_holds_a_state_file(tmp_path: Path) -> None:
+    first = open_storage(tmp_path)
     first.save(Save(state=STATE))
-    second = open_storage(kind, tmp_path)
+    second = open_storage(tmp_path)
 
     with pytest.raises(StorageError, match="the same server is already running"):
         second.load()

@@ -31,7 +31,7 @@ from multipaxos.chain.links import (
 from multipaxos.composition import compose
 from multipaxos.configuration.config import ConfigError, load_config
 from multipaxos.machines.register import Register
-from multipaxos.runtime.storage import JsonStorage, SqliteStorage
+from multipaxos.runtime.storage import LogStorage
 
 NAMES = ("north-1", "Z", "a_b", "7", "db-3", "eu", "us-west", "_", "the-ninth")
 
@@ -115,12 +115,9 @@ def test_each_server_keeps_the_history() -> None:
     assert histories[0] == histories[1] == histories[2]
 
 
-@pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
-def test_the_history_is_on_the_disk(
-    kind: type[SqliteStorage | JsonStorage], tmp_path: Path
-) -> None:
-    def open_storage() -> SqliteStorage | JsonStorage:
-        return kind(
+def test_the_history_is_on_the_disk(tmp_path: Path) -> None:
+    def open_storage() -> LogStorage:
+        return LogStorage(
             tmp_path, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=3
         )
 

@@ -17,15 +17,14 @@ from multipaxos.runtime.storage import LogStorage, file_system
 pytestmark = pytest.mark.live
 
 
-@pytest.mark.parametrize("storage", ["log", "sqlite", "json"])
 def test_disk_probes_keep_the_state_and_do_not_trigger_rollback_detection(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, storage: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Peers detect a rollback by the save counter, which a probe increments like any save."""
     monkeypatch.setattr(node, "DISK_PROBE_SECONDS", 0)
 
     async def main() -> None:
-        a, *_ = stores = make_servers(tmp_path, storage=storage, master=False)
+        a, *_ = stores = make_servers(tmp_path, master=False)
         async with running_servers(*stores):
             await a.set("kept")  # Without a key, this sets the single default value.
             old_server = a.server

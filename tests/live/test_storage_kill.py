@@ -1,5 +1,5 @@
 """
-Each storage backend keeps every acknowledged save when its process is killed with SIGKILL.
+The storage keeps every acknowledged save when its process is killed with SIGKILL.
 
 Each save appends one link, so ``state.instance``, the number of the next link, counts the saves.
 """
@@ -16,12 +16,10 @@ from pathlib import Path
 import pytest
 
 from multipaxos.machines.register import Register
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
-from multipaxos.runtime.storage.base import FileStorage
+from multipaxos.runtime.storage import LogStorage
 
 pytestmark = pytest.mark.live
 
-STORAGE_CLASSES: list[type[FileStorage]] = [LogStorage, SqliteStorage, JsonStorage]
 
 SAVE_LOOP_PROGRAM = """
 import os, sys
@@ -33,8 +31,7 @@ from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import Updates
 from multipaxos.machines.register import Register
 from multipaxos.chain.links import RequestID, Update
-from multipaxos.runtime import storage
-kind = sys.argv[1]
+from multipaxos.runtime.storage import LogStorage
 machine = Register()
 for line in sys.stdin:
     saving = os.fork()
@@ -45,7 +42,7 @@ for line in sys.stdin:
 else:
     sys.exit()
 directory = line.rstrip()
-disk = getattr(storage, kind)(
+disk = LogStorage(
     Path(directory), cluster="main", uid="A", machine=machine, sessions_max=9, history_max=20
 )
 state = disk.load() or DurableState(birth="b")
@@ -66,9 +63,9 @@ while True:
 class SaverProcess:
     """Forks a child that saves in a loop, once for each call of ``save_then_kill``."""
 
-    def __init__(self, storage_class: type[FileStorage]) -> None:
+    def __init__(self) -> None:
         self._program = subprocess.Popen(
-            [sys.executable, "-c", SAVE_LOOP_PROGRAM, storage_class.__name__],
+            [sys.executable, "-c", SAVE_LOOP_PROGRAM],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -92,23 +89,15 @@ class SaverProcess:
         self._program.communicate()
 
 
-@pytest.fixture(params=STORAGE_CLASSES, ids=lambda storage_class: storage_class.kind)
-def storage_class(request: pytest.FixtureRequest) -> type[FileStorage]:
-    storage_class: type[FileStorage] = request.param
-    return storage_class
-
-
 @pytest.fixture
-def saver(storage_class: type[FileStorage]) -> Iterator[SaverProcess]:
-    program = SaverProcess(storage_class)
+def saver() -> Iterator[SaverProcess]:
+    program = SaverProcess()
     yield program
     program.close()
 
 
-def assert_state_recovered(
-    storage_class: type[FileStorage], directory: Path, acknowledged: int
-) -> None:
-    storage = storage_class(
+def assert_state_recovered(directory: Path, acknowledged: int) -> None:
+    storage = LogStorage(
         directory, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=20
     )
     state = storage.load()
@@ -122,9 +111,7 @@ def assert_state_recovered(
     assert newest == list(range(max(0, state.instance - 20), state.instance))
 
 
-def test_kill_9_loses_nothing_acknowledged(
-    storage_class: type[FileStorage], saver: SaverProcess, tmp_path: Path
-) -> None:
+def test_kill_9_loses_nothing_acknowledged(saver: SaverProcess, tmp_path: Path) -> None:
     rng = random.Random(1)
     acknowledged = 0
     for _ in range(10):
@@ -133,9 +120,9 @@ def test_kill_9_loses_nothing_acknowledged(
         )
         acknowledged = max(acknowledged, last)
 
-        assert_state_recovered(storage_class, tmp_path / "data", acknowledged)
+        assert_state_recovered(tmp_path / "data", acknowledged)
 
-        storage = storage_class(
+        storage = LogStorage(
             tmp_path / "data",
             cluster="main",
             uid="A",
@@ -150,7 +137,7 @@ def test_kill_9_loses_nothing_acknowledged(
 
 
 def test_kill_9_in_the_first_save_leaves_a_state_or_none(
-    storage_class: type[FileStorage], saver: SaverProcess, tmp_path: Path
+    saver: SaverProcess, tmp_path: Path
 ) -> None:
     """A half-written state file would keep the server from ever starting."""
     rng = random.Random(2)
@@ -159,4 +146,4 @@ def test_kill_9_in_the_first_save_leaves_a_state_or_none(
 
         acknowledged = saver.save_then_kill(directory, saves=0, seconds=rng.uniform(0, 0.01))
 
-        assert_state_recovered(storage_class, directory, acknowledged)
+        assert_state_recovered(directory, acknowledged)

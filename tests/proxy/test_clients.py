@@ -270,7 +270,7 @@ def test_the_proxy_refuses_commands_until_the_cluster_is_upgraded(
         client = harness.connect("AUTH bob pw", "INCR n")
         auth_server.run(1)
 
-    assert f"-REFUSED {proxy_protocol.NOT_UPGRADED}" in client.read()
+    assert f"-REFUSED {proxy_protocol.UNSERVED_MACHINE}" in client.read()
     auth_server.run(1)
     assert client.ask_all(("AUTH", "bob", "pw"), ("INCR", "n")) == ["OK", 1]
 

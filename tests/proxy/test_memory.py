@@ -251,12 +251,10 @@ def test_a_request_whose_reply_was_evicted_is_not_executed_again(
 
 @pytest.mark.slow
 @pytest.mark.no_coverage
-@pytest.mark.parametrize("storage", ["log", "sqlite", "json"])
 def test_replies_survive_a_chunked_snapshot_and_a_restart(
-    tmp_path: Path, storage: str, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One server gets the replies from a snapshot, and the others by applying links."""
-    monkeypatch.setattr("multipaxos.runtime.options.detect_storage_kind", lambda *_: storage)
     monkeypatch.setattr(ChunkedSnapshots, "part_characters", 1)  # The size of a chunk.
     with Cluster(tmp_path) as cluster:
         cluster.cut_off.add(cluster.followers[0])

@@ -321,8 +321,7 @@ def test_an_expired_lease_is_logged(
 
 
 def test_holders_and_waiters_are_listed_from_the_keys(simulation: RecipeSimulation) -> None:
-    """The lock record of an older library has no acquisition time."""
-    simulation.call("MSET", "old", LockRecord(token=1, owner="eve:1").serialized, "other", "text")
+    simulation.call("MSET", "free", LockRecord(token=1).serialized, "other", "text")
     for name, lock_class in (("ann", AsyncReadLock), ("bob", AsyncLock), ("cy", AsyncReadLock)):
         start_holder(simulation, 9, lock_class, name=name)
         simulation.wait(1)
@@ -335,5 +334,4 @@ def test_holders_and_waiters_are_listed_from_the_keys(simulation: RecipeSimulati
         ("job", "ann", 2, "reads"),
         ("job", "bob", 3, "waits"),
         ("job", "cy", 4, "waits"),
-        ("old", "eve", None, "holds"),
     ]

@@ -1,11 +1,6 @@
-"""Helpers for storage tests: they build links, and save the resulting states in SQLite."""
+"""Helpers for storage tests: they build links, and the saves of the resulting states."""
 
-import sqlite3
-from collections.abc import Sequence
-from contextlib import closing
 from dataclasses import replace
-from pathlib import Path
-from typing import Any
 
 from composable_paxos import AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
@@ -21,29 +16,10 @@ from multipaxos.chain.links import (
 )
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import StateMachine
-from multipaxos.runtime.storage import SqliteStorage
 
 MACHINE = Dictionary()
 # The number of client sessions that are kept to deduplicate retries.
 SESSIONS_MAX = 3
-
-
-def sqlite_storage(
-    directory: Path,
-    *,
-    history_max: int = 100,
-    sessions_max: int = SESSIONS_MAX,
-    machine: StateMachine = MACHINE,
-) -> SqliteStorage:
-    """Return the storage of server A in *directory*."""
-    return SqliteStorage(
-        directory,
-        cluster="main",
-        uid="A",
-        machine=machine,
-        sessions_max=sessions_max,
-        history_max=history_max,
-    )
 
 
 def initial_state(machine: StateMachine = MACHINE) -> DurableState:
@@ -90,30 +66,3 @@ INITIAL_CONFIG_LINK = command_link(
     "MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=3", "A:b", client="up"
 )
 """Sets the initial settings and member (name:incarnation id). Version 3 has FLUSHDB."""
-
-
-def reload_state(directory: Path, **options: Any) -> DurableState | None:
-    """Return the state that a restarted server would load."""
-    with closing(sqlite_storage(directory, **options)) as disk:
-        return disk.load()
-
-
-def query_rows(directory: Path, query: str) -> list[Any]:
-    """Run *query* directly on the database. Rows with one column are returned as plain values."""
-    with closing(sqlite3.connect(directory / "A.sqlite3", isolation_level=None)) as database:
-        fetched = database.execute(query).fetchall()
-    return [row[0] if len(row) == 1 else row for row in fetched]
-
-
-def save_links(
-    directory: Path, links: Sequence[Link], machine: StateMachine = MACHINE, **options: Any
-) -> DurableState:
-    """Save the state before link 0, and then link by link; return the last state."""
-    state = initial_state(machine)
-    with closing(sqlite_storage(directory, machine=machine, **options)) as disk:
-        disk.save(Save(state=state))
-        for link in links:
-            save = save_after(state, link, machine=machine)
-            disk.save(save)
-            state = save.state
-    return state

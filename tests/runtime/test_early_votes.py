@@ -18,7 +18,7 @@ from multipaxos.chain.effects import Save
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import DecidedLink, DurableState, EarlyVote, Snapshot, Updates
 from multipaxos.machines.register import Register
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
+from multipaxos.runtime.storage import LogStorage
 from multipaxos.runtime.storage.base import FORMAT, FileStorage
 
 WITH_QUOTA = replace(CLUSTER_CONFIG, rules=replace(REPLICATED_SETTINGS, quota_mib=64))
@@ -63,43 +63,29 @@ def follower_saves() -> list[Save]:
     ]
 
 
-def open_storage(kind: type[FileStorage], directory: Path) -> closing[FileStorage]:
+def open_storage(directory: Path) -> closing[FileStorage]:
     machine = Register()
     return closing(
-        kind(directory, cluster="c", uid="A", machine=machine, sessions_max=9, history_max=9)
+        LogStorage(directory, cluster="c", uid="A", machine=machine, sessions_max=9, history_max=9)
     )
 
 
 @pytest.mark.parametrize("count", [3, 4, 5])
-@pytest.mark.parametrize("kind", [LogStorage, SqliteStorage, JsonStorage])
-def test_early_votes_survive_restarts(kind: type[FileStorage], count: int, tmp_path: Path) -> None:
+def test_early_votes_survive_restarts(count: int, tmp_path: Path) -> None:
     saves_to_write = follower_saves()[:count]
-    with open_storage(kind, tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         for save in saves_to_write:
             storage.save(save)
 
     for _ in range(2):
-        with open_storage(kind, tmp_path) as storage:
+        with open_storage(tmp_path) as storage:
             assert storage.load() == saves_to_write[-1].state
             assert storage.identity.format == FORMAT
 
 
-@pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
-def test_a_storage_format_conversion_keeps_early_votes(
-    kind: type[FileStorage], tmp_path: Path
-) -> None:
-    saves_to_write = follower_saves()[:4]
-    with open_storage(kind, tmp_path) as storage:
-        for save in saves_to_write:
-            storage.save(save)
-
-    with open_storage(LogStorage, tmp_path) as log:
-        assert log.load() == saves_to_write[-1].state
-
-
 def test_the_log_writes_each_value_once(tmp_path: Path) -> None:
     """Later records refer to an early vote by its tag."""
-    with open_storage(LogStorage, tmp_path) as log:
+    with open_storage(tmp_path) as log:
         for save in follower_saves():
             log.save(save)
 

@@ -81,14 +81,14 @@ def test_counts_are_reported_for_one_window() -> None:
 
 
 def test_the_size_of_a_state_includes_all_its_files(tmp_path: Path) -> None:
-    """The newest data is in the write-ahead log."""
-    (tmp_path / "A.sqlite3").write_bytes(bytes(1000))
-    (tmp_path / "A.sqlite3-wal").write_bytes(bytes(500))
-    (tmp_path / "B.sqlite3").write_bytes(bytes(5000))
+    """The next state file takes room while it is being written."""
+    (tmp_path / "A.state").write_bytes(bytes(1000))
+    (tmp_path / "A.state.new").write_bytes(bytes(500))
+    (tmp_path / "B.state").write_bytes(bytes(5000))
 
-    space = disk_space_at(tmp_path / "A.sqlite3")
+    space = disk_space_at(tmp_path / "A.state")
 
     assert space is not None
     assert space.state_bytes == 1500
     assert 0 < space.free_bytes <= space.size_bytes
-    assert disk_space_at(tmp_path / "nowhere" / "A.sqlite3") is None
+    assert disk_space_at(tmp_path / "nowhere" / "A.state") is None

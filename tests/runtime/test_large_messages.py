@@ -16,9 +16,9 @@ from tests.runtime.test_peer_tcp import accept_message, framed, incoming_connect
 from twisted.internet.task import Clock
 
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.messages import Forward, WhereAreYou
+from multipaxos.chain.messages import Forward
 from multipaxos.runtime.codec import decode_envelope, encode_envelope
-from multipaxos.runtime.codec.notices import NOTICES_RELEASE, LongMessageComing
+from multipaxos.runtime.codec.notices import LongMessageComing
 from multipaxos.runtime.driver import FAILURE_DETECTION_TIMERS, TIMER_DELAY_SECONDS_MAX
 from multipaxos.runtime.peers.encryption import PeerEncryption
 from multipaxos.runtime.peers.large_messages import (
@@ -135,20 +135,15 @@ def test_a_large_message_is_decoded_in_the_background() -> None:
     assert len({id(item.message.value) for item in server.received}) == 1
 
 
-@pytest.mark.parametrize("release, notices", [(NOTICES_RELEASE, 1), (NOTICES_RELEASE - 1, 0)])
-def test_a_large_message_is_announced_only_to_peers_that_support_announcements(
-    release: int, notices: int
-) -> None:
+def test_a_large_message_is_announced() -> None:
     server = MessengerHarness()
     envelope = envelope_from_a(accept_message(LARGE_MESSAGE_BYTES))
-    probe = encode_envelope(envelope_to_a(WhereAreYou(birth="b", release=release)))
-    server.messenger.receive([(probe, B_ADDRESS)])
 
     server.messenger.send(envelope)
     server.messenger.send(envelope)
 
     sent = [decode_envelope(text) for text, _ in server.reactor.sent_datagrams]
-    assert sent == [envelope_from_a(LongMessageComing())] * notices
+    assert sent == [envelope_from_a(LongMessageComing())]
 
 
 def test_announcements_repeat_until_the_message_is_sent() -> None:

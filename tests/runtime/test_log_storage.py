@@ -1,8 +1,7 @@
-"""The append-only log storage: corruption at every byte, crashes at every step, and conversions."""
+"""The append-only log storage: corruption at every byte, and crashes at every step."""
 
 import errno
 import os
-import shutil
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -24,10 +23,19 @@ from tests.runtime.saves import (
     save_after,
     with_accepted,
 )
-from tests.runtime.test_checkpoints import server_steps
 
 from multipaxos.chain.effects import Save
-from multipaxos.chain.links import DecidedLink, DurableState, Link, Snapshot
+from multipaxos.chain.links import (
+    DecidedLink,
+    DurableState,
+    Link,
+    NewMaster,
+    Nothing,
+    RequestID,
+    Snapshot,
+    Update,
+    Updates,
+)
 from multipaxos.instruments.cli.simulated_storage import FrequentCheckpointLog
 from multipaxos.instruments.simulation.disks.disk import SimulatedCrash
 from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
@@ -35,12 +43,44 @@ from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.machines.maps import Map
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
-from multipaxos.runtime.storage.base import FileStorage, detect_storage_kind
+from multipaxos.runtime.storage import LogStorage
+from multipaxos.runtime.storage.base import FileStorage
 from multipaxos.runtime.storage.records import Record, RecordWriter, read_records
 
 STATE_DIRECTORY = Path("/state")
 LOG_PATH = STATE_DIRECTORY / "A.state"
+
+commands = st.sampled_from(
+    [
+        ("SET", "k", "v"),
+        ("SET", "l", "w", "GET"),
+        ("INCR", "n"),
+        ("APPEND", "k", "x" * 2000),
+        ("DEL", "k", "l"),
+        ("GET", "k"),
+        ("INCR", "k"),
+    ]
+)
+updates = st.builds(
+    Update,
+    request_id=st.builds(RequestID, st.sampled_from("abcde"), st.integers(1, 9)),
+    command=commands,
+    since=st.integers(0, 9),  # The link in progress when the request was first sent.
+)
+links = (
+    st.builds(Updates, updates=st.lists(updates, max_size=3).map(tuple))
+    | st.just(Nothing())
+    | st.builds(NewMaster, uid=st.sampled_from("AB"), lease_seconds=st.just(2.0), bid=st.just("x"))
+)
+
+
+server_steps = st.tuples(
+    st.sampled_from(["goes on", "starts again", "catches up"]),
+    st.booleans(),
+    st.lists(links, max_size=3),
+    st.none() | links,
+)
+"""One step: an event, whether the accepted link is decided, other decided links, the next vote."""
 
 
 def open_storage(
@@ -487,79 +527,6 @@ def test_a_history_of_large_links_is_short(monkeypatch: pytest.MonkeyPatch) -> N
                 storage.save(save)
 
             assert [link.number for link in storage.history(100)] == expected_numbers
-
-
-# ------------------------------------------------------------------------------------- converting
-
-
-def save_five_states(location: SimulatedFileSystem | Path, kind: type[FileStorage]) -> DurableState:
-    with open_storage(location, kind) as storage:
-        for save in typical_saves(5):
-            storage.save(save)
-    return save.state
-
-
-@pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
-def test_another_format_is_converted_with_its_history(
-    tmp_path: Path, kind: type[FileStorage]
-) -> None:
-    assert detect_storage_kind(tmp_path, "A") == "log"
-    state = save_five_states(tmp_path, kind)
-    with open_storage(tmp_path, kind) as old:
-        history = old.history(100)
-        name = old.path.name
-    assert detect_storage_kind(tmp_path, "A") == kind.kind
-
-    assert load_state(tmp_path) == state
-
-    with open_storage(tmp_path) as storage:
-        assert (storage.load(), storage.history(100)) == (state, history)
-    names = {path.name for path in tmp_path.iterdir()} - {"A.sqlite3-journal", "A.json.new"}
-    assert names == {"A.state", "A.lock", f"{name}.old"}
-    assert detect_storage_kind(tmp_path, "A") == "log"
-
-
-def test_a_power_cut_at_any_step_of_a_conversion_loses_nothing() -> None:
-    is_done = False
-    for step in range(1, 22):
-        files = SimulatedFileSystem()
-        state = save_five_states(files, JsonStorage)
-        fail_at_operation(files, step, SimulatedCrash())
-        with suppress(SimulatedCrash):
-            load_state(files)
-        is_done = files.exists(STATE_DIRECTORY / "A.json.old")
-        files.before_operation = lambda: None
-        files.release_locks()
-
-        files.lose_power(surviving_fraction=step * 0.618 % 1)
-
-        with open_storage(files) as storage:
-            assert (storage.load(), len(storage.history(100))) == (state, 3)
-    assert is_done
-
-
-def test_the_file_from_before_a_conversion_does_not_replace_the_log(tmp_path: Path) -> None:
-    state = save_five_states(tmp_path, SqliteStorage)
-    with open_storage(tmp_path) as storage:
-        storage.save(Save(state=replace(state, votes_from=1)))
-    shutil.copy(tmp_path / "A.sqlite3.old", tmp_path / "A.sqlite3")
-
-    with pytest.raises(StorageError, match="A has two states"):
-        load_state(tmp_path)
-    (tmp_path / "A.state").unlink()
-    for kind in (LogStorage, SqliteStorage):
-        with pytest.raises(StorageError, match="is an old copy"):
-            load_state(tmp_path, kind=kind)
-
-
-def test_a_state_that_is_refused_is_not_converted(tmp_path: Path) -> None:
-    state = save_five_states(tmp_path, SqliteStorage)
-
-    with pytest.raises(StorageError, match="of cluster main, not of A of other"):
-        load_state(tmp_path, cluster="other")
-
-    assert not (tmp_path / "A.state").exists()
-    assert load_state(tmp_path, kind=SqliteStorage) == state
 
 
 def test_a_large_record_is_the_same_when_written_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:

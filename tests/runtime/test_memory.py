@@ -25,7 +25,6 @@ from multipaxos.runtime.codec.chunked_json import to_json
 from multipaxos.runtime.codec.conversions import snapshot_to_wire
 from multipaxos.runtime.node import change_log
 from multipaxos.runtime.operations.restore import load_backup
-from multipaxos.runtime.storage import LogStorage, SqliteStorage
 from multipaxos.runtime.storage.backup_file import BackupReader, entry_lines
 from multipaxos.runtime.storage.blocks import encode_blocks
 
@@ -84,17 +83,14 @@ def test_a_trace_shows_a_packed_value_as_text(tmp_path: Path) -> None:
     assert f'"c":"{"x" * 600}' in (tmp_path / f"{lagging}.trace").read_text().replace('": "', '":"')
 
 
-@pytest.mark.parametrize("storage_class", [LogStorage, SqliteStorage])
 @pytest.mark.parametrize("name", ["dictionary", OWN_MACHINE])
-def test_only_a_built_in_machine_packs_what_it_loads(
-    tmp_path: Path, storage_class: Any, name: str
-) -> None:
+def test_only_a_built_in_machine_packs_what_it_loads(tmp_path: Path, name: str) -> None:
     machine = find_machine(name)
     entries = Map(plain=TEXT, expiring=(TEXT, 9), short="é")
-    with open_storage(tmp_path, storage_class, machine=machine) as storage:
+    with open_storage(tmp_path, machine=machine) as storage:
         storage.save(Save(state=DurableState(birth="b", snapshot=Snapshot(value=entries))))
 
-    with open_storage(tmp_path, storage_class, machine=machine) as storage:
+    with open_storage(tmp_path, machine=machine) as storage:
         loaded = (storage.load() or initial_state()).snapshot.value
 
     assert loaded == entries

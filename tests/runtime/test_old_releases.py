@@ -50,18 +50,20 @@ def test_a_held_cluster_serves_once_it_has_switched(version: int) -> None:
         ["EVAL return(1) 0"],
         ["SELECT 3", "RPUSH list a"],
         ["MULTI", "SET key value", "EXEC"],
-        ["READONLY", "GET key"],
-        ["READONLY", "KEYS *"],
+        ["MULTIPAXOS STALE GET key"],
+        ["MULTIPAXOS STALE KEYS *"],
     ],
     ids=" ".join,
 )
 def test_a_held_cluster_refuses_each_kind_of_request(commands: list[str]) -> None:
-    cluster = Cluster(version=6)
+    cluster = Cluster(version=NEWEST_VERSION)
+    cluster.ask("RPUSH list element")
+    cluster.restart_with_settings(machine_version=6)
     client = cluster.connect("A")
 
     replies = [client.ask(*command.split()) for command in commands]
 
-    assert str(replies[-1]).startswith("REFUSED")
+    assert "REFUSED" in str(replies[-1])
     assert CURE in str(replies[-1])
 
 

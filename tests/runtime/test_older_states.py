@@ -1,35 +1,40 @@
 """
-State files written by older releases still load without loss.
+The states and backups that earlier releases have written still open, without loss.
 
-tests/live/states/make.sh creates the archives, which are named for the commit that wrote them. The
-first release stored no charter. The SQLite archive has a master and key-value data ("dictionary").
-The JSON archive has no master ("plain") and a single value ("register").
+The scripts in tests/live/states create the archives, which are named for the release or the commit
+that wrote them. The first release stored no charter. Its SQLite archive has a master and key-value
+data ("dictionary"). Its JSON archive has no master ("plain") and a single value ("register").
 """
 
+import json
+import shutil
 import tarfile
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.strategies.support import STRATEGIES_WITH_MASTER, STRATEGIES_WITHOUT_MASTER, result_of
+from harness.virtual.cluster import Cluster
+from tests.runtime.test_old_releases import finish_upgrade
 
-from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState
-from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.machines.keyspace.databases import append_database, database_entries
-from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.machines.state_machine import StateMachine
 from multipaxos.machines.texts import bytes_of
+from multipaxos.machines.version_gates import NEWEST_VERSION
 from multipaxos.runtime.operations.restore import load_backup
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
+from multipaxos.runtime.storage import LogStorage
 from multipaxos.runtime.storage.backup_file import open_backup
 
+RELEASES = [f"0.{minor}.0" for minor in range(2, 15)]
+"""The releases for which make_release.py has written an archive."""
 ARCHIVE_DIRECTORY = Path(__file__).parent.parent / "live" / "states"
 
 
 def unpack(name: str, directory: Path) -> None:
+    directory.mkdir(mode=0o700, exist_ok=True)
     with tarfile.open(ARCHIVE_DIRECTORY / f"{name}.tar.xz") as states:
         # Python has the filter since 3.11.4; Debian 12 ships 3.11.2.
         states.extraction_filter = getattr(tarfile, "data_filter", None)
@@ -48,23 +53,13 @@ def open_log(directory: Path, uid: str, machine: StateMachine) -> LogStorage:
     )
 
 
-def open_storage(directory: Path, uid: str) -> SqliteStorage | JsonStorage:
-    is_sqlite = (directory / f"{uid}.sqlite3").exists()
-    storage_class = SqliteStorage if is_sqlite else JsonStorage
-    return storage_class(
-        directory,
-        cluster="old",
-        uid=uid,
-        machine=find_machine("dictionary" if is_sqlite else "register"),
-        sessions_max=1024,
-        history_max=100,
-    )
+def machine_of(directory: Path) -> str:
+    return "dictionary" if any(directory.glob("A.sqlite3*")) else "register"
 
 
 def load_state(directory: Path, uid: str) -> DurableState:
-    storage = open_storage(directory, uid)
-    state = storage.load()
-    storage.close()
+    with closing(open_log(directory, uid, find_machine(machine_of(directory)))) as storage:
+        state = storage.load()
     assert state is not None
     return state
 
@@ -86,17 +81,6 @@ def test_old_states_keep_their_values_and_votes(directory: Path) -> None:
         "key-3": "value 3",
         "last": "after",
     }
-
-
-def test_old_states_are_converted_to_a_log_without_loss(directory: Path) -> None:
-    for uid in "ABC":
-        with closing(open_storage(directory, uid)) as old:
-            expected = old.load(), old.history(100)
-        assert expected[1]
-
-        for _ in ("converts", "opens"):
-            with closing(open_log(directory, uid, old.machine)) as log:
-                assert (log.load(), log.history(100)) == expected
 
 
 def test_logs_of_the_oldest_format_can_be_opened(tmp_path: Path) -> None:
@@ -130,9 +114,7 @@ def test_old_collections_and_databases_open(
             now_microseconds = 0
             snapshot = load_backup(reader, machine, now_microseconds).snapshot
     else:
-        kind = LogStorage if file == "A.state" else SqliteStorage
-        options: Any = {"cluster": "old", "sessions_max": 1024, "history_max": 100}
-        with closing(kind(tmp_path, uid=file[0], machine=machine, **options)) as storage:
+        with closing(open_log(tmp_path, file[0], machine)) as storage:
             snapshot = (storage.load() or DurableState(birth="")).snapshot
 
     def execute(line: str) -> Any:
@@ -150,46 +132,99 @@ def test_old_collections_and_databases_open(
     assert 10**9 - 100 < execute("TTL small") <= 10**9
 
 
-def test_an_old_cluster_continues_and_learns_its_members(directory: Path) -> None:
-    states = {uid: load_state(directory, uid) for uid in "ABC"}
-    is_keyed = (directory / "A.sqlite3").exists()
-    read: Command = ("GET", "last") if is_keyed else ("GET",)
-    cluster = SimulatedCluster(
-        strategies=STRATEGIES_WITH_MASTER if is_keyed else STRATEGIES_WITHOUT_MASTER,
-        machine=find_machine("dictionary" if is_keyed else "register"),
-        disks=lambda uid: SimulatedDisk(states[uid]),
-        tolerant=True,  # The checker has not seen how the existing links were decided.
-    )
-    cluster.start()
-    cluster.run_for(15.0)
-    call = cluster.submit("B", read)
-    cluster.run_for(3.0)
-
-    assert result_of(call) == "after"
-    assert all(server.replica.is_member for server in cluster.live())
-    assert {"".join(server.replica.voters) for server in cluster.live()} == {"ABC"}
+# ------------------------------------------------------------------- all servers restarted together
 
 
-def test_a_file_keeps_its_format_until_the_chain_knows_its_members(directory: Path) -> None:
-    """Until the format changes, a downgrade to the older release remains possible."""
-    old = open_storage(directory, "A")
-    state = old.load()
-    assert state is not None
-    old.save(Save(state=state))
-    before = old.identity.format
-    bootstrapped = SimulatedCluster(founded=True).servers["A"].disk.state
-    assert bootstrapped is not None
-    with_members = DurableState(
-        birth=state.birth,
-        founding=bootstrapped.founding,
-        instance=1,
-        snapshot=bootstrapped.snapshot,
-    )
-    old.save(Save(state=with_members))
-    old.close()
+def start_old_cluster(directory: Path, *, is_held: bool, state: str = "register") -> Cluster:
+    """Start all servers in *directory*; finish the upgrade if they hold an old version."""
+    cluster = Cluster(directory, starts=False, options={"state": state}, cluster="old")
+    cluster.config = replace(cluster.config, hold_version=is_held)
+    cluster.start("ABC")
+    cluster.run(10)
+    if is_held and cluster.server.replica.machine.version < NEWEST_VERSION:
+        assert "upgrade finish" in cluster.ask("GET text")
+        finish_upgrade(cluster)
+        cluster.run(10)
+    assert [server.why_not_ready() for server in cluster.servers.values()] == [None] * 3
+    return cluster
 
-    reopened = open_storage(directory, "A")
-    reopened.load()
-    reopened.close()
-    # These are versions of the file format. The new state has a quota as well as members.
-    assert (before, reopened.identity.format) == (3, 5)
+
+def after_a_kill(directory: Path) -> Path:
+    """Return a copy of the *directory* of running servers, which is what a kill would leave."""
+    return Path(shutil.copytree(directory, directory.with_name("killed")))
+
+
+def assert_has_sample_values(cluster: Cluster, count: int) -> None:
+    """Check the values that make_release.py wrote, in the state of each server."""
+    expected = {f"key-{number}": f"{number:04}" * 1000 for number in range(200) if number != 7}
+    expected |= {"text": "é", "expiring": "soon", "count": str(count)}
+    for uid, server in cluster.servers.items():
+        replica = server.replica
+        _, values = replica.machine.apply(replica.snapshot.value, ("MGET", *expected, "binary"))
+        assert isinstance(values, tuple)
+        assert [bytes_of(str(value)) for value in values] == [
+            *map(str.encode, expected.values()),
+            b"\xff\x00",
+        ]
+        assert cluster.ask("DBSIZE", uid) == len(expected) + 1
+        assert 10**6 - 1000 < cluster.ask("TTL expiring", uid) <= 10**6
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_held", [False, True])
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_killed_servers_of_each_release_continue(
+    tmp_path: Path, release: str, is_held: bool
+) -> None:
+    directory = tmp_path / "state"
+    unpack(release, directory)
+
+    with start_old_cluster(directory, is_held=is_held) as cluster:
+        assert_has_sample_values(cluster, count=3)
+        assert cluster.ask("INCR count") == 4
+        directory = after_a_kill(directory)
+
+    assert {path.name for path in directory.glob("*.old")} == {"B.sqlite3.old", "C.json.old"}
+    assert_has_sample_values(start_old_cluster(directory, is_held=is_held), count=4)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_backup_of_each_release_is_restored(tmp_path: Path, release: str) -> None:
+    """The servers hold their version, but convert a backup whose version they do not serve."""
+    unpack(release, tmp_path)
+    directory = tmp_path / "state"
+    directory.mkdir(mode=0o700)
+    (tmp_path / "old.backup").rename(directory / "A.backup")
+
+    with start_old_cluster(directory, is_held=True) as cluster:
+        assert "MULTIPAXOS" not in cluster.applied_commands()
+        assert_has_sample_values(cluster, count=3)
+        directory = after_a_kill(directory)
+
+    assert_has_sample_values(start_old_cluster(directory, is_held=True), count=3)
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+@pytest.mark.parametrize(
+    "archive, state, read",
+    [
+        ("d8cd3fa-sqlite-master", "dictionary", "GET last"),
+        ("d8cd3fa-json-plain", "register", "GET"),
+        ("8e4dbd4-log-master", "dictionary", "GET last"),
+    ],
+)
+def test_the_first_clusters_continue_and_learn_their_members(
+    tmp_path: Path, archive: str, state: str, read: str, is_held: bool
+) -> None:
+    directory = tmp_path / "state"
+    unpack(archive, directory)
+
+    with start_old_cluster(directory, is_held=is_held, state=state):
+        directory = after_a_kill(directory)
+    cluster = start_old_cluster(directory, is_held=is_held, state=state)
+
+    assert [cluster.ask(read, uid) for uid in "ABC"] == ["after"] * 3
+    status = json.loads(cluster.server.status())
+    assert [member["uid"] for member in status["members"] if member["votes"]] == [*"ABC"]
+    assert status["rules"]["quota_mib"] > 0

@@ -16,13 +16,10 @@ from multipaxos.front_end.requests.ids import new_client_id
 from multipaxos.front_end.requests.interface import ClientKind
 from multipaxos.loop import worker_thread
 from multipaxos.machines.keyspace.cost import CostMeter
-from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
-from multipaxos.machines.pipelines import PIPELINE_NAMES, pack_conditional_transaction
+from multipaxos.machines.pipelines import PIPELINE_NAMES
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.runtime.node.admission import (
     STATE_EXCEEDS_MEMORY,
-    TOO_COSTLY_FOR_OLD_VERSION,
     TOO_MANY_ABANDONED,
 )
 from multipaxos.runtime.node.change_log import CHANGES_MAX, ChangeLog
@@ -186,24 +183,6 @@ def test_cheap_commands_on_large_elements_are_costly(fields: int) -> None:
     assert results == [*[value] * 15, "v"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "version, outcome",
-    [(3, TOO_COSTLY_FOR_OLD_VERSION), (4, Chosen(link=2, result=PIPELINE_TOO_COSTLY))],
-)
-def test_a_transaction_that_would_stall_the_cluster_is_refused(
-    version: int, outcome: Outcome
-) -> None:
-    """The commands are short, but each copies a long value."""
-    requests, reactor = start_server(version=version)
-    submit_all(requests, reactor, f"SET k {'é' * 2**20}")
-    commands = [("INCR", "n"), *[("APPEND", "k", "y")] * 1000]
-    transaction = pack_conditional_transaction(conditions=[], commands=commands)
-
-    assert submit_all(requests, reactor, " ".join(transaction)) == [outcome]
-    assert list(requests.driver.replica.snapshot.value) == ["k"]
-
-
 def test_large_abandoned_requests_do_not_pile_up_in_an_outage(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -221,35 +200,6 @@ def test_large_abandoned_requests_do_not_pile_up_in_an_outage(
 
     assert outcomes == [TOO_MANY_ABANDONED]
     assert [request_id.client for request_id in replica.queue] == ["a", "b", "d"]
-
-
-def test_a_chain_of_the_second_release_gets_absolute_times_as_durations() -> None:
-    """Servers of that release understand only durations."""
-    requests, reactor = start_server(version=2)
-
-    # The server that receives the command appends NOW and its time in milliseconds.
-    submit_all(requests, reactor, "SET k v EXAT 9 NOW 7000")
-
-    after = requests.driver.replica.snapshot
-    assert after.value["k"] == ("v", after.time + 2_000_000)
-
-
-@pytest.mark.parametrize("bound", ["1", "many"])
-def test_only_the_servers_own_append_limit_is_dropped_for_the_first_release(bound: str) -> None:
-    """APPEND's extra argument limits the value's size. A client's limit must still make it fail."""
-    state = start_server()[0].driver.replica.durable
-    # A state of the first release has no charter.
-    snapshot = replace(state.snapshot, charter=None)
-    requests, reactor = start_server(
-        without_shortcuts=True, state=replace(state, snapshot=snapshot)
-    )
-
-    outcomes = submit_all(
-        requests, reactor, f"APPEND k yy {bound}", f"APPEND k z {VALUE_LIMIT_DEFAULT}"
-    )
-
-    assert not isinstance(outcomes[0], Chosen)
-    assert requests.driver.replica.snapshot.value["k"] == "z"
 
 
 # ------------------------------------------------------------------------------------ slow commands

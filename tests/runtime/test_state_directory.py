@@ -6,27 +6,24 @@ import os
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.runtime.test_storage import STATE, STORAGE_CLASSES, Disk, save_of_links
+from tests.runtime.test_storage import STATE, Disk, save_of_links
 
 from multipaxos.chain.effects import Save
-from multipaxos.chain.links import RequestID, Update, Updates
-from multipaxos.machines.charter import Charter, Member, Rules, first_quota_command
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
+from multipaxos.runtime.storage import LogStorage
 from multipaxos.runtime.storage.base import FileStorage
 from multipaxos.system.files import sync_file
 
 NEWEST_SAVE = save_of_links(6)
 
 
-@pytest.fixture(params=STORAGE_CLASSES, ids=lambda kind: kind.kind)
-def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Disk]:
-    """Return a directory that holds a state, for each kind of storage."""
-    disk = Disk(request.param, tmp_path / "data")
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Disk]:
+    """Return a directory that holds a state."""
+    disk = Disk(tmp_path / "data")
     disk.save_sample_state()
     shutil.copytree(disk.directory, tmp_path / "old")
     yield disk
@@ -229,19 +226,6 @@ def test_a_server_stops_without_its_lock_file(
     assert restart_finds_newest(disk)
 
 
-def test_sqlite_stops_without_its_write_ahead_log(tmp_path: Path) -> None:
-    """Commits would go to a deleted file."""
-    disk = Disk(SqliteStorage, tmp_path)
-    storage = disk.open()
-    storage.save(NEWEST_SAVE)
-    (tmp_path / "A.sqlite3-wal").unlink()
-
-    with pytest.raises(StorageError, match="was rescued"):
-        storage.save(save_of_links(7))
-
-    disk.close()
-
-
 def test_copies_and_a_change_of_directory_do_no_harm(
     disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -257,28 +241,7 @@ def test_copies_and_a_change_of_directory_do_no_harm(
     storage.check()
 
 
-# ------------------------------------------------------------------- older versions, other systems
-
-
-@pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
-def test_a_log_blocks_older_versions_until_it_is_gone(
-    tmp_path: Path, kind: type[FileStorage]
-) -> None:
-    """Older versions refuse a journal without its database, and cannot overwrite a directory."""
-    disk = Disk(JsonStorage, tmp_path)
-    disk.save_sample_state()
-    disk.kind = LogStorage
-
-    assert disk.reload() == STATE
-    assert (tmp_path / "A.sqlite3-journal").is_file()
-    assert (tmp_path / "A.json.new").is_dir()
-
-    disk.close()
-    disk.path.unlink()
-    disk.kind = kind
-    disk.save_sample_state()
-    assert disk.reload() == STATE
-    disk.close()
+# ----------------------------------------------------------------------------------- other systems
 
 
 @pytest.mark.parametrize("number", [errno.ENOTSUP, errno.EINVAL, errno.ENOTTY, errno.EIO])
@@ -299,37 +262,3 @@ def test_a_file_system_without_full_sync_gets_an_ordinary_one(
         sync_file(7)
 
     assert synced == ([] if number == errno.EIO else [7])
-
-
-@pytest.mark.parametrize("is_decided", [False, True])
-def test_a_quota_requires_a_format_that_older_versions_refuse(
-    disk: Disk, monkeypatch: pytest.MonkeyPatch, is_decided: bool
-) -> None:
-    """
-    Older versions would otherwise report the state as damaged, and advise moving it away.
-
-    The quota is one of the replicated settings (``Rules``) in the cluster configuration
-    (``Charter``). A member's ``birth`` is its incarnation id.
-    """
-    charter = Charter(
-        members=(Member(uid="A", birth="4f1c"),), rules=Rules(sessions_max=9), since=1
-    )
-    without_quota = replace(STATE, snapshot=replace(STATE.snapshot, charter=charter))
-    # The command that gives a cluster its default quota, accepted but not yet decided.
-    update = Update(request_id=RequestID("A", 1), command=first_quota_command(charter), since=5)
-    accepted = replace(STATE.acceptor, accepted_value=Updates(updates=(update,)))
-    limited = replace(charter, rules=replace(charter.rules, quota_mib=1))
-    storage = disk.open()
-
-    storage.save(Save(state=without_quota))
-    assert storage.identity.format == 4
-    if is_decided:
-        with_quota = replace(without_quota, snapshot=replace(STATE.snapshot, charter=limited))
-    else:
-        with_quota = replace(without_quota, acceptor=accepted)
-    storage.save(Save(state=with_quota))
-
-    assert disk.reload() is not None
-    monkeypatch.setattr("multipaxos.runtime.storage.base.FORMAT", 4)
-    with pytest.raises(StorageError, match="has format 5, from a newer version"):
-        disk.reload()

@@ -1,28 +1,23 @@
-"""Tests that no storage format loses a saved state, or loads a damaged or stale one."""
+"""Tests that the storage loses no saved state, and loads no damaged or stale one."""
 
 import errno
 import fcntl
-import json
 import os
 import re
 import resource
 import shutil
-import sqlite3
 import stat
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import given, settings
-from tests.client.forked import FORKING_TEST_MARKS, run_in_child
 from tests.runtime import generators
-from typing_extensions import override
 
 from composable_paxos import AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
@@ -42,16 +37,13 @@ from multipaxos.chain.links import (
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, default_directory
-from multipaxos.runtime.storage.base import STATE_FILE_SUFFIXES, FileStorage
+from multipaxos.runtime.storage import LogStorage, default_directory
+from multipaxos.runtime.storage.base import FileStorage
 from multipaxos.runtime.storage.file_system import RealFileSystem
-
-pytestmark = FORKING_TEST_MARKS
 
 NEEDS_FDATASYNC = pytest.mark.skipif(
     not hasattr(os, "fdatasync"), reason="needs the calls with which Linux syncs"
 )
-STORAGE_CLASSES: list[type[FileStorage]] = [LogStorage, SqliteStorage, JsonStorage]
 MASTER_LINK = NewMaster(uid="A", lease_seconds=2.0, bid="77aa")
 HELLO_LINK = Updates(
     # *since* is the earliest link that may contain the request.
@@ -76,19 +68,18 @@ STATE = DurableState(
 
 
 class Disk:
-    """One server's storage of one kind, opened and closed as its process would."""
+    """One server's storage, opened and closed as its process would."""
 
-    def __init__(self, kind: type[FileStorage], directory: Path) -> None:
-        self.kind = kind
+    def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.opened: list[FileStorage] = []
 
     @property
     def path(self) -> Path:
         """The file that holds the state."""
-        return self.directory / f"A{STATE_FILE_SUFFIXES[self.kind.kind]}"
+        return self.directory / "A.state"
 
-    def open(self, kind: type[FileStorage] | None = None, **changes: Any) -> FileStorage:
+    def open(self, **changes: Any) -> FileStorage:
         """Return a storage that has opened nothing yet."""
         arguments: dict[str, Any] = {
             "cluster": "main",
@@ -97,7 +88,7 @@ class Disk:
             "sessions_max": 9,
             "history_max": 100,
         } | changes
-        storage = (kind or self.kind)(self.directory, **arguments)
+        storage = LogStorage(self.directory, **arguments)
         self.opened.append(storage)
         return storage
 
@@ -117,10 +108,10 @@ class Disk:
         self.close()
 
 
-@pytest.fixture(params=STORAGE_CLASSES, ids=lambda kind: kind.kind)
-def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Disk]:
-    """Return an empty directory for one kind of storage."""
-    disk = Disk(request.param, tmp_path / "data")
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Disk]:
+    """Return an empty directory."""
+    disk = Disk(tmp_path / "data")
     yield disk
     disk.close()
 
@@ -434,7 +425,7 @@ def test_a_second_process_gets_the_pid_of_the_lock_holder(disk: Disk) -> None:
     code = (
         "from pathlib import Path\n"
         "from multipaxos.machines.register import Register\n"
-        f"from multipaxos.runtime.storage import {disk.kind.__name__} as Storage\n"
+        "from multipaxos.runtime.storage import LogStorage as Storage\n"
         f"Storage(Path({str(disk.directory)!r}), cluster='main', uid='A',\n"
         "        machine=Register(), sessions_max=9, history_max=1).load()\n"
     )
@@ -623,8 +614,7 @@ def test_an_unknown_format_version_is_refused(disk: Disk, monkeypatch: pytest.Mo
         (2, "has format 2, from an older version"),
         (0, "is damaged: there is no format 0"),
     ):
-        for name in ("FORMAT", "FORMAT_WITHOUT_QUOTA"):
-            monkeypatch.setattr(f"multipaxos.runtime.storage.base.{name}", version)
+        monkeypatch.setattr("multipaxos.runtime.storage.base.FORMAT", version)
         disk.save_sample_state()
         monkeypatch.undo()
 
@@ -632,17 +622,6 @@ def test_an_unknown_format_version_is_refused(disk: Disk, monkeypatch: pytest.Mo
             disk.open().load()
 
         disk.path.unlink()
-
-
-def test_a_state_in_another_storage_format_is_refused(disk: Disk) -> None:
-    """A new state beside the existing one would forget its promises."""
-    other = JsonStorage if disk.kind is SqliteStorage else SqliteStorage
-    disk.save_sample_state()
-
-    with pytest.raises(StorageError, match=f"start it with --storage-format {disk.kind.kind}"):
-        disk.open(other).load()
-
-    assert disk.reload() == STATE
 
 
 def test_a_wrong_cluster_error_under_join_suggests_no_server_option(disk: Disk) -> None:
@@ -728,8 +707,8 @@ def test_the_strongest_sync_of_the_system_is_used(
 
     disk.save_sample_state()
 
-    # One sync for the new directory, and two per file (content and name). A log has two files.
-    assert commands == [51] * (5 if disk.kind is LogStorage else 3)
+    # One sync for the new directory, and two for the file (content and name).
+    assert commands == [51] * 3
     assert disk.reload() == STATE
 
 
@@ -798,15 +777,11 @@ class CrashImages:
 
         return wrapped
 
-    def load_all(self) -> list[DurableState | None]:
-        """Return what a restarted server would find in each copy."""
-        return [self._load(Disk(self.disk.kind, copy)) for copy in self.copies]
-
-    def _load(self, disk: Disk) -> DurableState | None:
-        try:
-            return disk.open().load()
-        finally:
-            disk.close()
+    def load_all(self, **changes: Any) -> Iterator[DurableState | None]:
+        """Yield what a restarted server would find in each copy."""
+        for copy in self.copies:
+            with closing(Disk(copy)) as disk:
+                yield disk.reload(**changes)
 
 
 @NEEDS_FDATASYNC
@@ -815,13 +790,6 @@ def test_a_kill_at_any_step_leaves_the_old_state_or_the_new_one(
 ) -> None:
     images = CrashImages(disk, tmp_path)
     states = [replace(STATE, instance=instance) for instance in range(3)]
-    connect = sqlite3.connect
-
-    def connect_and_watch(*arguments: Any, **keywords: Any) -> sqlite3.Connection:
-        connection: sqlite3.Connection = connect(*arguments, **keywords)
-        connection.set_trace_callback(images.copy)
-        return connection
-
     storage = disk.open()
     storage.load()
     with monkeypatch.context() as patch:
@@ -830,14 +798,13 @@ def test_a_kill_at_any_step_leaves_the_old_state_or_the_new_one(
         patch.setattr(os, "pwrite", images.wrap(os.pwrite))
         patch.setattr(os, "open", images.wrap(os.open))
         patch.setattr(Path, "replace", images.wrap(Path.replace))
-        patch.setattr(sqlite3, "connect", connect_and_watch)
         for state in states:
             storage.save(Save(state=state))
             images.copy()
         disk.close()
         images.copy()
 
-    loaded = images.load_all()
+    loaded = list(images.load_all())
 
     order = [-1 if state is None else states.index(state) for state in loaded]
     assert order == sorted(order)
@@ -865,288 +832,3 @@ def test_a_loaded_state_is_synced_before_it_is_used(
     disk.open().load()
 
     assert {disk.path.stat().st_ino, disk.directory.stat().st_ino} <= set(synced)
-
-
-class FilesWithCache(RealFileSystem):
-    """
-    A file system on which only a rewrite updates *synced_content*, the durable bytes.
-
-    After a failed sync, Linux marks the dirty pages as clean. Later syncs then succeed without
-    writing them.
-    """
-
-    def __init__(self, synced_content: dict[Path, bytes]) -> None:
-        self.synced_content = synced_content
-
-    @override
-    def rewrite(self, path: Path) -> None:
-        super().rewrite(path)
-        self.synced_content[path] = path.read_bytes()
-
-
-# ----------------------------------------------------------------------------- SQLite in particular
-
-
-@pytest.fixture
-def sqlite_disk(tmp_path: Path) -> Iterator[Disk]:
-    """Return an empty directory for SQLite."""
-    disk = Disk(SqliteStorage, tmp_path / "data")
-    yield disk
-    disk.close()
-
-
-def run_sql(disk: Disk, *statements: str) -> None:
-    with closing(sqlite3.connect(disk.path, isolation_level=None)) as database:
-        for statement in statements:
-            database.execute(statement)
-
-
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "DELETE FROM identity",
-        "INSERT INTO identity SELECT * FROM identity",
-        "UPDATE identity SET format = 'one'",
-        "DROP TABLE identity",
-        "DROP TABLE votes",
-        "DELETE FROM votes",
-        "INSERT INTO votes SELECT 2, saves, 9, 9, '', 0, '', checksum FROM votes",
-        "UPDATE votes SET promised_number = promised_number + 1",
-        "UPDATE votes SET accepted_uid = x'ff'",
-        "UPDATE votes SET checksum = ''",
-        "DELETE FROM life",  # The table with the incarnation id.
-        "UPDATE life SET text = replace(text, '4f1c', '4f1d')",
-        "DELETE FROM snapshot",
-        "UPDATE snapshot SET text = replace(text, 'hello', 'jello')",
-        "UPDATE snapshot SET text = 1",
-        "UPDATE snapshot SET instance = 4",
-        "DELETE FROM links WHERE number = 5",
-        "UPDATE links SET text = replace(text, 'hello', 'jello')",
-        "UPDATE OR REPLACE links SET number = 5 WHERE number = 4",
-        "UPDATE links SET checksum = (SELECT checksum FROM links WHERE number = 4)",
-    ],
-)
-def test_an_altered_database_is_reported_as_damaged(sqlite_disk: Disk, statement: str) -> None:
-    sqlite_disk.save_sample_state()
-    run_sql(sqlite_disk, statement)
-
-    with pytest.raises(StorageError, match="is damaged"):
-        sqlite_disk.open().load()
-
-
-def test_a_database_with_a_lost_page_is_damaged(sqlite_disk: Disk) -> None:
-    storage = sqlite_disk.open(history_max=1000)
-    for number in range(0, 400, 100):
-        storage.save(save_of_links(*range(number, number + 100)))
-    sqlite_disk.close()
-    size = sqlite_disk.path.stat().st_size
-    with sqlite_disk.path.open("r+b") as file:
-        file.seek(size - 4096)
-        file.write(bytes(4096))
-
-    with pytest.raises(StorageError, match="is damaged"):
-        sqlite_disk.open().load()
-
-
-def test_the_database_of_another_program_is_left_alone(sqlite_disk: Disk) -> None:
-    sqlite_disk.directory.mkdir(mode=0o700)
-    run_sql(sqlite_disk, "CREATE TABLE pets (name TEXT)")
-    before = sqlite_disk.path.read_bytes()
-
-    with pytest.raises(StorageError, match="no such table: identity"):
-        sqlite_disk.open().load()
-
-    assert sqlite_disk.path.read_bytes() == before
-
-
-def test_a_damaged_history_link_gets_a_clear_error(sqlite_disk: Disk) -> None:
-    sqlite_disk.save_sample_state()
-    run_sql(sqlite_disk, "UPDATE links SET text = replace(text, 'hello', 'jello') WHERE number = 4")
-    storage = sqlite_disk.open()
-    assert storage.load() == STATE
-
-    with pytest.raises(StorageError, match=r"cannot read the history in .*: its checksum is wrong"):
-        storage.history(10)
-
-
-def save_and_die(directory: Path, saves: int) -> None:
-    """Save *saves* successive states, and exit without closing anything."""
-    storage = Disk(SqliteStorage, directory).open()
-    for instance in range(saves):
-        storage.save(Save(state=replace(STATE, instance=instance)))
-    os._exit(0)
-
-
-def crash(disk: Disk, saves: int) -> None:
-    """Let a process save and die."""
-    run_in_child(lambda: save_and_die(disk.directory, saves))
-
-
-def test_commits_in_the_write_ahead_log_survive_a_crash(sqlite_disk: Disk) -> None:
-    crash(sqlite_disk, 3)
-    assert sqlite_disk.path.with_name("A.sqlite3-wal").stat().st_size > 0
-
-    assert sqlite_disk.reload() == replace(STATE, instance=2)
-
-
-@pytest.mark.parametrize("size", [None, 0, 4000])
-def test_a_log_that_was_removed_or_truncated_is_noticed(
-    sqlite_disk: Disk, size: int | None
-) -> None:
-    """The save count in the lock file reveals that the last commits are missing."""
-    crash(sqlite_disk, 3)
-    log = sqlite_disk.path.with_name("A.sqlite3-wal")
-    if size is None:
-        log.unlink()
-    else:
-        os.truncate(log, size)
-
-    with pytest.raises(StorageError, match=r"old copy: .*-wal is part of it"):
-        sqlite_disk.open().load()
-
-
-def test_a_commit_whose_sync_failed_is_rewritten_before_it_is_trusted(
-    sqlite_disk: Disk,
-) -> None:
-    """The commit is readable after a restart, so it must also survive a later power failure."""
-    crash(sqlite_disk, 3)
-    log = sqlite_disk.path.with_name("A.sqlite3-wal")
-    files = FilesWithCache({log: log.read_bytes()[:-4096]})
-    process = sqlite_disk.open(files=files)
-    loaded = process.load()
-    copy = Disk(SqliteStorage, sqlite_disk.directory.with_name("after the power cut"))
-
-    shutil.copytree(sqlite_disk.directory, copy.directory)
-    (copy.directory / log.name).write_bytes(files.synced_content[log])
-
-    assert loaded == replace(STATE, instance=2)
-    assert copy.reload() == loaded
-    copy.close()
-
-
-def test_a_first_save_whose_directory_sync_fails_leaves_no_file(
-    sqlite_disk: Disk, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A power cut could remove the file after a later process had loaded it."""
-    storage = sqlite_disk.open()
-    storage.load()
-
-    def fail(*_: object) -> None:
-        raise OSError(errno.EIO, os.strerror(errno.EIO))
-
-    with monkeypatch.context() as patch:
-        patch.setattr(RealFileSystem, "sync_directory", fail)
-        with pytest.raises(StorageError, match="Input/output error"):
-            storage.save(Save(state=STATE))
-
-    assert sqlite_disk.reload() is None
-
-
-def test_a_log_without_its_database_is_not_a_missing_state(sqlite_disk: Disk) -> None:
-    """SQLite would replay the write-ahead log into a new database."""
-    crash(sqlite_disk, 3)
-    sqlite_disk.path.unlink()
-
-    with pytest.raises(StorageError, match=r"it is missing, while A\.sqlite3-wal"):
-        sqlite_disk.open().load()
-
-    sqlite_disk.path.with_name("A.sqlite3-wal").unlink()
-    assert sqlite_disk.reload() is None
-
-
-def test_looking_into_the_database_does_no_harm(sqlite_disk: Disk) -> None:
-    """Opening the database with the sqlite3 command checkpoints its write-ahead log."""
-    crash(sqlite_disk, 3)
-
-    run_sql(sqlite_disk, "SELECT * FROM votes")
-
-    assert not sqlite_disk.path.with_name("A.sqlite3-wal").exists()
-    assert sqlite_disk.reload() == replace(STATE, instance=2)
-
-
-def test_remains_of_an_interrupted_first_save_are_deleted(sqlite_disk: Disk) -> None:
-    sqlite_disk.directory.mkdir(mode=0o700)
-    for end in ("", "-journal", "-wal"):
-        (sqlite_disk.directory / f"A.sqlite3.new{end}").write_bytes(b"half")
-
-    assert sqlite_disk.open().load() is None
-    sqlite_disk.close()
-    sqlite_disk.save_sample_state()
-
-    assert sqlite_disk.reload() == STATE
-    assert not list(sqlite_disk.directory.glob("*.new*"))
-
-
-def test_a_commit_is_on_disk_when_it_returns(sqlite_disk: Disk) -> None:
-    """With synchronous=NORMAL, a power failure can lose acknowledged commits."""
-    storage = sqlite_disk.open()
-    assert isinstance(storage, SqliteStorage)
-    storage.save(Save(state=STATE))
-    for _ in range(2):
-        database = storage._database  # noqa: SLF001 - the setting lives in the connection
-        assert database is not None
-        assert database.execute("PRAGMA journal_mode").fetchone() == ("wal",)
-        assert database.execute("PRAGMA synchronous").fetchone() == (2,)
-        storage.close()
-        assert storage.load() == STATE
-
-
-# ------------------------------------------------------------------------------- JSON in particular
-
-
-@pytest.fixture
-def json_disk(tmp_path: Path) -> Iterator[Disk]:
-    """Return an empty directory for JSON."""
-    disk = Disk(JsonStorage, tmp_path / "data")
-    yield disk
-    disk.close()
-
-
-def test_the_json_file_is_human_readable(json_disk: Disk) -> None:
-    json_disk.save_sample_state()
-
-    content = json.loads(json_disk.path.read_text())["content"]
-
-    assert {key: content[key] for key in ("format", "cluster", "uid", "machine", "saves")} == {
-        "format": 4,
-        "cluster": "main",
-        "uid": "A",
-        "machine": "register",
-        "saves": 1,
-    }
-    assert content["state"]["votes"]["promised"] == [3, "C"]
-    assert content["state"]["snapshot"]["value"] == "hello, too"
-    assert [number for number, _ in content["history"]] == [4]
-
-
-@pytest.mark.parametrize(
-    "content",
-    [
-        b"{}",
-        b"[]",
-        b'{"format":3}',
-        b'{"format":"2"}',
-        b'{"format":3,"surprise":' + b"[" * 50_000 + b"]" * 50_000 + b"}",
-    ],
-)
-def test_content_with_the_right_checksum_is_still_checked(json_disk: Disk, content: bytes) -> None:
-    """A checksum detects corruption, but not a bug in the writer."""
-    json_disk.directory.mkdir(mode=0o700)
-    json_disk.path.write_bytes(
-        b'{"checksum":"%s","content":%s}' % (sha256(content).hexdigest().encode(), content)
-    )
-
-    with pytest.raises(StorageError, match="is damaged"):
-        json_disk.open().load()
-
-
-def test_remains_of_an_interrupted_save_are_replaced(json_disk: Disk) -> None:
-    json_disk.directory.mkdir(mode=0o700)
-    (json_disk.directory / "A.json.new").write_bytes(b"half")
-    assert json_disk.open().load() is None
-    json_disk.close()
-
-    json_disk.save_sample_state()
-
-    assert json_disk.reload() == STATE
-    assert not list(json_disk.directory.glob("*.new*"))

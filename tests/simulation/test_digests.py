@@ -48,8 +48,8 @@ PLANS = tuple(
         (6, "cruel", False, 3, "simulated", "register"),
         (7, "cruel", True, 3, "simulated", "dictionary"),
         (8, "cruel", True, 5, "simulated", "register"),
-        (9, "cruel", True, 3, "json", "register"),
-        (10, "rough", False, 5, "json", "dictionary"),
+        (9, "cruel", True, 3, "log", "register"),
+        (10, "rough", False, 5, "log", "dictionary"),
     )
 )
 

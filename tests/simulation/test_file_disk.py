@@ -10,7 +10,7 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.links import DurableState
-from multipaxos.instruments.cli.simulated_storage import disk_factory, json_storage
+from multipaxos.instruments.cli.simulated_storage import disk_factory, log_storage
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.disks.disk import CrashPoint, SimulatedCrash
 from multipaxos.instruments.simulation.disks.file_disk import FAULTY_OPERATION_NUMBERS, FileDisk
@@ -18,7 +18,7 @@ from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSys
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import Storage, StorageError
-from multipaxos.runtime.storage import JsonStorage
+from multipaxos.runtime.storage import LogStorage
 
 FIRST = DurableState(birth="b", instance=1)
 SECOND = DurableState(birth="b", instance=2)
@@ -29,7 +29,7 @@ WRITTEN_FRACTIONS = [
 
 
 def register_storage(files: SimulatedFileSystem, uid: str) -> Storage:
-    return json_storage(files, uid, machine=Register(), sessions_max=9)
+    return log_storage(files, uid, machine=Register(), sessions_max=9)
 
 
 def outbox_with_save(state: DurableState) -> Outbox:
@@ -197,14 +197,14 @@ def test_a_storage_that_does_not_sync_the_directory_is_caught() -> None:
         storage.save(Save(state=FIRST))
 
 
-class RenamesBeforeSync(JsonStorage):
+class RenamesBeforeSync(LogStorage):
     """A storage that renames a file whose content it has not synced."""
 
     @override
-    def _replace_file(self, encoded: bytes) -> None:
-        self.files.create(self.path.with_name("new")).write(0, encoded)
-        self.files.rename(self.path.with_name("new"), self.path)
-        self.files.sync_directory(self.path.parent)
+    def _create_temporary(self) -> Any:
+        file: Any = super()._create_temporary()
+        file.sync = lambda: None
+        return file
 
 
 def test_a_storage_that_renames_before_it_syncs_is_left_with_a_torn_file() -> None:
@@ -233,25 +233,15 @@ def test_a_storage_that_renames_before_it_syncs_is_left_with_a_torn_file() -> No
         disk.open().load()
 
 
-@pytest.mark.parametrize(
-    "storage, master, state_machine",
-    [
-        ("json", False, "register"),
-        ("json", True, "dictionary"),
-        ("log", True, "register"),
-        ("log", False, "dictionary"),
-    ],
-)
-def test_no_fault_breaks_an_invariant_on_real_storage(
-    storage: str, master: bool, state_machine: str
-) -> None:
+@pytest.mark.parametrize("master, state_machine", [(True, "register"), (False, "dictionary")])
+def test_no_fault_breaks_an_invariant_on_real_storage(master: bool, state_machine: str) -> None:
     lost = 0
     for seed in range(4):
         plan = RunPlan(
             seed=seed,
             faults="cruel",
             master=master,
-            storage=storage,
+            storage="log",
             state=state_machine,
             sessions=None if seed % 2 else 2,
             seconds=30,
@@ -269,10 +259,10 @@ def test_no_fault_breaks_an_invariant_on_real_storage(
 
 def test_the_storage_does_not_change_what_happens() -> None:
     traces = []
-    for storage in ("simulated", "json", "log"):
+    for storage in ("simulated", "log"):
         plan = RunPlan(seed=1, faults="calm", storage=storage, traced=True, seconds=20)
         run = RandomRun(plan, disks=disk_factory(plan))
         run.play()
         traces.append(run.cluster.trace.events[1:])
 
-    assert traces[0] == traces[1] == traces[2]
+    assert traces[0] == traces[1]

@@ -21,7 +21,7 @@ from multipaxos.instruments.simulation.plan import PlanError, RunPlan, parse_num
         ({"rate": 0.0}, "requests a second"),
         ({"reads": 1.5}, "share of reads"),
         ({"faults": "wild"}, "one of none, calm, rough, cruel, not 'wild'"),
-        ({"storage": "tape"}, "one of simulated, json"),
+        ({"storage": "tape"}, "one of simulated, log"),
         ({"switched_off": ("rain",)}, "one of loss, duplication, detour"),
     ],
 )
@@ -49,7 +49,7 @@ def test_the_command_line_includes_every_non_default_option() -> None:
         master=True,
         without=("forwarding",),  # Protocol extensions to disable.
         bug="forgetful-acceptor",  # A bug to inject.
-        storage="json",
+        storage="log",
         clients=1,
         rate=0.5,
         founded=True,  # Skips the bootstrap.
@@ -60,7 +60,7 @@ def test_the_command_line_includes_every_non_default_option() -> None:
 
     assert shrunk.command_line() == (
         "multipaxos simulate --seed 7 --servers 3 --seconds 2.5 --faults rough --elect-master "
-        "--without forwarding --bug forgetful-acceptor --storage json --clients 1 --rate 0.5 "
+        "--without forwarding --bug forgetful-acceptor --storage log --clients 1 --rate 0.5 "
         "--founded --keep-faults none --keep-requests 1-3,9 --switch-off loss --switch-off delay"
     )
 

@@ -326,36 +326,6 @@ def test_a_failing_run_shrinks_to_a_few_calls() -> None:
     assert any(re.search("client-.*(MULTI|EVAL).* -> ", line) for line in run.redis.transcript())
 
 
-def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """The proxy waits for data before it calls the state machine, which would refuse the syntax."""
-    plans = (short_plan("service", seed, faults="calm") for seed in range(99))
-    plan = next(candidate for candidate in plans if candidate.first_version is not None)
-    # The state machine's version at the start. Plans choose only recent versions.
-    monkeypatch.setattr(RunPlan, "first_version", 7)
-    requests = (
-        b"XGROUP CREATE x g $ MKSTREAM",
-        b"XGROUP CREATECONSUMER x g c",
-        b"XREADGROUP BLOCK 300 GROUP g c STREAMS x >",
-    )
-    operation = ClientOperation(
-        number=1,
-        at=0.5,
-        command=("wait",),
-        timeout_seconds=inf,
-        pipelines=tuple((tuple(request.split()),) for request in requests),
-        is_proxied=True,
-    )
-
-    with method_patcher(RunPlan, "request_schedule", lambda *_: (operation,))():
-        run = RandomRun(plan)
-        run.play()
-
-    assert run.redis is not None
-    assert any(re.search("XREADGROUP.* -> nil", line) for line in run.redis.transcript())
-
-
 def test_the_checker_recognizes_a_binary_read_sent_before_bootstrap() -> None:
     """The link holds the read in an older encoding, so it could be mistaken for a local read."""
     plan = RunPlan(seed=1, servers=2, state="dictionary", focus="service", faults="none", seconds=1)
@@ -435,7 +405,6 @@ def test_campaigns_have_redis_clients_unless_an_option_prevents_it() -> None:
 
     assert {plan.faults for plan in plans} == {"calm", "rough", "cruel"}
     assert {plan.master for plan in plans} == {False, True}
-    assert {plan.first_version is None for plan in plans} == {False, True}
     # Spare servers join and leave at random. "detours" forwards writes to the master via peers.
     for change in ({"inherited": True}, {"spares": 1}, {"master": True, "without": ("detours",)}):
         assert not replace(plans[0], **change).has_redis_clients

@@ -36,8 +36,7 @@ from tests.strategies.test_pipelining import (
 from composable_paxos import Accept, Accepted, ProposalID
 from multipaxos.chain.effects import Answer, Outbox, Timer
 from multipaxos.chain.links import Chosen, Snapshot
-from multipaxos.chain.messages import LEARNER_RELEASE, Forward
-from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.messages import Forward
 from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import CrashPoint
@@ -223,25 +222,6 @@ def test_five_servers_take_one_round_trip_only_if_two_votes_decide(
 
     assert max_latency(calls) == pytest.approx(round_trips * ROUND_TRIP_SECONDS, rel=0.05)
     assert bool(receivers_of_masters_votes(cluster, since)) == is_flexible
-
-
-def test_a_follower_of_an_older_release_does_not_get_the_masters_vote(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """An older follower that learned a link before the master would refuse lease renewals."""
-    monkeypatch.setattr(
-        BaseReplicatedValue, "release_for", lambda self, _: LEARNER_RELEASE - (self.uid == "B")
-    )
-    cluster, _ = wan_cluster()
-    since = cluster.time.now
-
-    old = submit_increments(cluster, "B", 5)
-    new = submit_increments(cluster, "C", 5)
-    cluster.run_for(0.1)
-
-    assert max_latency(old) == pytest.approx(2 * ROUND_TRIP_SECONDS, rel=0.05)
-    assert max_latency(new) < 1.05 * ROUND_TRIP_SECONDS
-    assert set(receivers_of_masters_votes(cluster, since)) == {"C"}
 
 
 def test_the_master_is_the_first_to_learn_a_settings_change() -> None:

@@ -20,14 +20,14 @@ from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.links import Snapshot
 from multipaxos.composition import compose, strategy_names
 from multipaxos.machines.register import Register
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
+from multipaxos.runtime.storage import LogStorage
 from multipaxos.runtime.storage.base import FileStorage
 
 NOW_MICROSECONDS = 1_800_000_000_000_000
 
 
-def open_storage(storage_class: type[FileStorage], directory: Path) -> FileStorage:
-    return storage_class(
+def open_storage(directory: Path) -> FileStorage:
+    return LogStorage(
         directory, cluster="test", uid="A", machine=Register(), sessions_max=9, history_max=10
     )
 
@@ -39,16 +39,13 @@ def recover(server: ManualReplica) -> Outbox:
     return server.replica.take_outbox()
 
 
-@pytest.mark.parametrize("storage_class", [LogStorage, SqliteStorage, JsonStorage])
 @pytest.mark.parametrize("master", [False, True])
-def test_loading_gives_the_recovered_state(
-    storage_class: type[FileStorage], master: bool, tmp_path: Path
-) -> None:
+def test_loading_gives_the_recovered_state(master: bool, tmp_path: Path) -> None:
     """A link is decided during the recovery, so that the save also has links to replay."""
     state = stored_state(instance=5, founders=(), snapshot=Snapshot(charter=CLUSTER_CONFIG))
     server = ManualReplica(compose(strategy_names(master=master)), state=state)
     server.start()
-    with closing(open_storage(storage_class, tmp_path)) as storage:
+    with closing(open_storage(tmp_path)) as storage:
         storage.save(Save(state=state))
 
         for outbox in (
@@ -60,7 +57,7 @@ def test_loading_gives_the_recovered_state(
             assert outbox.save is not None
             storage.save(outbox.save)
 
-    with closing(open_storage(storage_class, tmp_path)) as storage:
+    with closing(open_storage(tmp_path)) as storage:
         loaded = storage.load()
     assert loaded == server.replica.saved
     assert loaded is not None

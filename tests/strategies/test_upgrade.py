@@ -9,12 +9,10 @@ from tests.chain.test_versions import CounterByTen
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.chain.messages import CURRENT_RELEASE, IAmAt, WhereAreYou
-from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names
 from multipaxos.machines.charter import Charter, Member, Rules, apply_charter_command, quota_mib_of
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.guard import GuardedMachine
-from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Failure
 
 REPLICA_CLASS = compose(strategy_names(master=False))
@@ -57,39 +55,6 @@ def reported_release(server: ManualReplica, chain_id: str) -> int:
     return reply.message.release
 
 
-@pytest.mark.parametrize(
-    "version, value, expected_warning",
-    [
-        (3, "\0" + "x" * 900_000, "to 1.1 MiB, over its quota of 1 MiB"),
-        (3, "\U0010ffff" * 900_000, "stop all servers for about 0.0 s"),
-        (3, Map(dict.fromkeys(map(str, range(50_000)), "")), "visits all keys"),
-        (3, "é" * 900_000, None),
-        (4, "\0" + "x" * 900_000, None),
-    ],
-    ids=["a pickle", "random bytes", "many keys", "text", "packed already"],
-)
-def test_a_server_warns_of_what_a_switch_to_version_4_would_do(
-    version: int, value: object, expected_warning: str | None
-) -> None:
-    """A member that runs release 4 would propose the switch once the oldest member has left."""
-    # Version 4 re-encodes binary values in base64 ("packed"), which takes time and space.
-    rules = Rules(sessions_max=9, machine_version=version, quota_mib=1)
-    snapshot = Snapshot(value=value, charter=replace(CLUSTER_CONFIG, rules=rules))
-    settings = Settings(
-        lease_seconds=1 if expected_warning and "quota" in expected_warning else 0.08
-    )
-    server = ManualReplica(
-        UPGRADING, state=stored_state(instance=7, snapshot=snapshot), settings=settings
-    )
-
-    warning = server.start().warning
-
-    if warning and expected_warning:
-        assert expected_warning in warning
-    else:
-        assert warning == expected_warning
-
-
 def test_a_chain_of_the_second_release_gets_the_new_machine_and_a_quota() -> None:
     server = member()
 
@@ -107,24 +72,10 @@ def test_a_chain_of_the_second_release_gets_the_new_machine_and_a_quota() -> Non
     assert server.timeout(Timer.UPGRADE).send == ()
 
 
-def test_a_chain_moves_only_as_far_as_its_oldest_member_can_follow() -> None:
-    """Version 4 is skipped on purpose."""
-    server = member()
-    versions = []
-
-    for release in (3, 3, 4, CURRENT_RELEASE):
-        receive_releases(server, B=CURRENT_RELEASE, C=release)
-        if server.replica.paxos.wish is not None:
-            server.decide(server.replica.paxos.wish)
-        versions.append(server.replica.machine.version)
-
-    assert versions == [3, 3, 3, CURRENT_RELEASE]
-
-
 def test_one_older_member_holds_the_upgrade_back() -> None:
     server = member()
 
-    receive_releases(server, B=CURRENT_RELEASE, C=2)
+    receive_releases(server, B=CURRENT_RELEASE, C=10)
 
     assert server.replica.paxos.wish is None
 
@@ -163,7 +114,7 @@ def test_a_server_that_lost_its_disk_still_pins_the_version() -> None:
     server = ManualReplica(REPLICA_CLASS, empty_disk=True)
     server.replica.holds_version = True
 
-    assert reported_release(server, LINK_0_WITHOUT_SETTINGS.chain_id) == 2
+    assert reported_release(server, LINK_0_WITHOUT_SETTINGS.chain_id) == 1
     assert reported_release(server, "") == CURRENT_RELEASE
 
 
@@ -187,13 +138,8 @@ def test_a_pending_member_holds_the_upgrade_back() -> None:
     assert server.replica.paxos.wish is None
 
 
-@pytest.mark.parametrize(
-    "release, version, quota_mib",
-    [(2, 2, 0), (3, 3, 2048), (4, 4, 2048), (CURRENT_RELEASE, CURRENT_RELEASE, 2048)],
-)
-def test_a_new_chain_has_the_settings_that_all_initial_members_support(
-    release: int, version: int, quota_mib: int
-) -> None:
+@pytest.mark.parametrize("release", [CURRENT_RELEASE, CURRENT_RELEASE + 1])
+def test_a_new_chain_has_a_version_that_all_initial_members_support(release: int) -> None:
     server = ManualReplica(REPLICA_CLASS, empty_disk=True)
     server.start()
     server.timeout(Timer.GRACE)  # Ends the wait for an existing cluster to make contact.
@@ -201,7 +147,7 @@ def test_a_new_chain_has_the_settings_that_all_initial_members_support(
     receive_releases(server, None, B=CURRENT_RELEASE, C=release)
 
     rules = server.replica.paxos.wish.rules
-    assert (rules.machine_version, rules.quota_mib) == (version, quota_mib)
+    assert (rules.machine_version, rules.quota_mib) == (CURRENT_RELEASE, 2048)
 
 
 def test_a_quota_cannot_be_set_before_the_upgrade() -> None:

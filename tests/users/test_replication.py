@@ -79,11 +79,8 @@ class ClusterWithUserFiles(Cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("storage", ["log", "sqlite", "json"])
-def test_a_file_at_one_server_revokes_a_user_everywhere(tmp_path: Path, storage: str) -> None:
-    cluster = ClusterWithUserFiles(
-        tmp_path, {"ABC": OLD_FILE}, directory=tmp_path / "state", options={"storage": storage}
-    )
+def test_a_file_at_one_server_revokes_a_user_everywhere(tmp_path: Path) -> None:
+    cluster = ClusterWithUserFiles(tmp_path, {"ABC": OLD_FILE}, directory=tmp_path / "state")
     leaver = cluster.connect("C")
     assert leaver.ask("AUTH", "leaver", "pw") == "OK"
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from harness.virtual.cluster import Cluster
 
-from multipaxos.chain.messages import CURRENT_RELEASE, Envelope
+from multipaxos.chain.messages import Envelope
 from multipaxos.runtime.codec.notices import Subscribers
 from multipaxos.runtime.serving import cluster_subscribers
 
@@ -120,15 +120,3 @@ def test_a_truncated_report_keeps_the_oldest_channels(
 
     assert subscriber_counts(cluster) == [1, 1, 1]
     assert subscriber_counts(cluster, "later") == [1, 0, 0]
-
-
-def test_nothing_is_reported_before_the_upgrade_is_finished(
-    cluster: Cluster, reports: list[Envelope], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Peer protocol versions below NOTICES_RELEASE reject the report."""
-    monkeypatch.setattr("multipaxos.runtime.server.NOTICES_RELEASE", CURRENT_RELEASE + 1)
-
-    cluster.connect("A", "SUBSCRIBE news")
-    cluster.run(2)
-
-    assert (subscriber_counts(cluster), reports) == ([1, 0, 0], [])

@@ -362,31 +362,6 @@ def test_a_watch_through_a_proxy_survives_a_failover(cluster: Cluster, is_writte
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version, has_script", [(2, False), (7, False), (7, True)])
-@pytest.mark.parametrize(
-    "writes, exec_reply", [("SET other 1", ["OK"]), ("SET guard x; SET guard free", None)]
-)
-def test_before_the_upgrade_is_finished_the_clients_server_checks_watched_keys(
-    version: int, has_script: bool, writes: str, exec_reply: object
-) -> None:
-    """An older proposer would refuse the new condition, so the transaction compares values."""
-    cluster = Cluster(version=version)
-    watcher = cluster.connect(cluster.followers[0])
-    other = cluster.connect(cluster.master)
-    assert watcher.ask_all(("SET", "guard", "free"), ("WATCH", "guard")) == ["OK", "OK"]
-
-    cluster.cut_off = {cluster.followers[0]}
-    for write in writes.split(";"):
-        other.ask(*write.split())
-    cluster.cut_off = set()
-
-    replies = watcher.ask_all(*transaction("claim", "mine", has_script=has_script))
-
-    assert replies[-1] == exec_reply
-    assert cluster.servers["A"].replica.machine.version == version
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("route", ["master", "follower", "proxy"])
 @pytest.mark.parametrize("keys", [("",), ("a", "")])
 @pytest.mark.parametrize("write", [("GET", ""), ("SET", "", "new"), ("PEXPIRE", "", "1")])
@@ -405,13 +380,3 @@ def test_the_empty_key_can_be_watched_in_any_database(
 
     assert setup_replies == ["OK"] * 4
     assert try_claim(worker) == (["OK"] if write[0] == "GET" else None)
-
-
-@pytest.mark.parametrize("keys", [("",), ("a", "")])
-def test_the_empty_key_can_be_watched_before_the_upgrade_is_finished(keys: tuple[str, ...]) -> None:
-    cluster = Cluster(version=7)
-    worker = cluster.connect()
-
-    replies = worker.ask_all(("SELECT", "1"), ("WATCH", *keys), *CLAIM_TRANSACTION)
-    assert replies[1::3] == ["OK", ["OK"]]
-    assert worker.ask_all(("WATCH", *keys), ("SET", "", "new"), *CLAIM_TRANSACTION)[-1] is None

@@ -213,7 +213,7 @@ def _copy(path: Path, file: IO[bytes]) -> None:
 
 
 def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
-    for suffix in STATE_FILE_SUFFIXES.values():
+    for suffix in STATE_FILE_SUFFIXES:
         state = directory / f"{uid}{suffix}"
         if os.path.lexists(state):
             raise BadInputError(

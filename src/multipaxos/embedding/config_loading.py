@@ -29,9 +29,7 @@ def state_directory(config: Config, uid: str) -> Path:
     # Releases up to 0.9.0 ignored state_dir, and their state must still be found.
     with suppress(ConfigError):
         legacy_directory = default_directory(config.cluster)
-        state_files = (
-            legacy_directory / f"{uid}{suffix}" for suffix in STATE_FILE_SUFFIXES.values()
-        )
+        state_files = (legacy_directory / f"{uid}{suffix}" for suffix in STATE_FILE_SUFFIXES)
         if any(map(os.path.lexists, (*state_files, backup_path(legacy_directory, uid)))):
             return legacy_directory
     return config.options.state_dir

@@ -54,7 +54,7 @@ from multipaxos.front_end.commands.multipaxos_commands import parse_data_command
 from multipaxos.front_end.requests.ids import RequestIDPool, new_client_id
 from multipaxos.front_end.requests.interface import NOT_A_MEMBER
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.runtime.build_server import STORAGES, build_server
+from multipaxos.runtime.build_server import build_server
 from multipaxos.runtime.node.costly_reads import READ_BARRIER
 from multipaxos.runtime.node.status import is_out_of_cluster
 from multipaxos.runtime.operations.startup_warnings import why_unreachable
@@ -75,9 +75,7 @@ RETRY_SECONDS_MAX = 0.1
 """The longest random delay before a request that found the server busy is retried."""
 PREVIOUS_PROCESS_WAIT_SECONDS = 35.0
 """How long a start waits for another process; gunicorn gives an old worker 30 seconds to end."""
-PYTHON_OPTIONS_HINT = (
-    "In Python, --state-machine is state=, --storage-format is storage=, --state-dir is directory=."
-)
+PYTHON_OPTIONS_HINT = "In Python, --state-machine is state=, --state-dir is directory=."
 USE_JOIN_HINT = (
     "Only one process can embed a server. For several workers, or for commands beside a running "
     "program, use multipaxos.join, which is made for that."
@@ -92,7 +90,6 @@ class EmbeddedOptions(TypedDict, total=False):
     """The keyword arguments of :class:`ReplicatedValue`, for wrappers that pass them on."""
 
     state: str | type[StateMachine]
-    storage: str | None
     master: bool
     extra: Sequence[str]
     without: Sequence[str]
@@ -111,7 +108,7 @@ class ReplicatedValue(AsyncMethods):
 
     It serves its peers and other clients as ``multipaxos server`` does, on the addresses in
     *config*: a :class:`Config`, the path of a TOML file, or None for three servers on this machine.
-    *state* (the state machine), *storage*, *master* (elect a leader), *directory* and *trace* match
+    *state* (the state machine), *master* (elect a leader), *directory* and *trace* match
     that command's options. *extra* and *without* match ``--with`` and ``--without``, which turn
     protocol features on and off. *state* may also be your own subclass of StateMachine; the default
     has Redis keys, and one value that needs no key.
@@ -135,7 +132,6 @@ class ReplicatedValue(AsyncMethods):
         config: Config | Path | str | None = None,
         *,
         state: str | type[StateMachine] = "register",
-        storage: str | None = None,
         master: bool = False,
         extra: Sequence[str] = (),
         without: Sequence[str] = (),
@@ -154,8 +150,6 @@ class ReplicatedValue(AsyncMethods):
         """
         config = read_config(config)
         config.server(uid)  # Raises ConfigError for an unknown uid.
-        if storage is not None and storage not in STORAGES:
-            raise ConfigError(f"storage must be one of {', '.join(STORAGES)}, not {storage!r}")
         if not 0 < timeout_seconds <= SECONDS_MAX:
             raise ConfigError(
                 f"timeout_seconds must be above 0 and at most {SECONDS_MAX:g}, not "
@@ -168,7 +162,6 @@ class ReplicatedValue(AsyncMethods):
             config=config,
             uid=uid,
             directory=checked_path(directory or state_directory(config, uid), "directory"),
-            storage=storage or "",
             state=_machine_name(state),
             is_master=master,
             extra=_as_tuple(extra),

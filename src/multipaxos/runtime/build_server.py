@@ -22,18 +22,12 @@ from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 from multipaxos.runtime.ports import NotStartedError, Storage
 from multipaxos.runtime.server import Server
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
+from multipaxos.runtime.storage import LogStorage
 from multipaxos.trace import FileSink, Sink, TraceObserver
 
 if TYPE_CHECKING:
     from multipaxos.runtime.monitoring.metrics import Metrics
     from multipaxos.runtime.tls.certificate import ServerCertificate
-
-STORAGES: dict[str, Callable[..., Storage]] = {
-    "log": LogStorage,
-    "sqlite": SqliteStorage,
-    "json": JsonStorage,
-}
 
 
 def build_server(
@@ -148,7 +142,7 @@ def _open_storage(
     options: ServerOptions, machine: StateMachine, warn: Callable[[str], None]
 ) -> Storage:
     has_backup = os.path.lexists(backup_path(options.directory, options.uid))
-    return STORAGES[options.storage](
+    return LogStorage(
         options.directory,
         cluster=options.config.cluster,
         uid=options.uid,

@@ -12,7 +12,7 @@ from multipaxos.composition import strategy_names
 from multipaxos.configuration.config import Address, Config
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import NotStartedError
-from multipaxos.runtime.storage.base import STATE_FILE_SUFFIXES, detect_storage_kind
+from multipaxos.runtime.storage.base import LOG_SUFFIX
 
 REQUIRED_STRATEGIES = ("sync",)
 """
@@ -27,7 +27,7 @@ HOLD_VERSION_VARIABLE = "MULTIPAXOS_HOLD_VERSION"
 The environment variable that overrides the configuration key ``hold_version``.
 
 That key keeps a cluster at its current version of the state machine, so that servers can still be
-downgraded. The variable exists because releases up to 0.4.0 reject a configuration with that key.
+downgraded.
 """
 TRUSTED_NETWORK_VARIABLE = "MULTIPAXOS_TRUSTED_NETWORK"
 """Does the same as the option ``trusted_network``, which releases up to 0.14.0 reject."""
@@ -47,8 +47,6 @@ class ServerOptions:
     """This server's name in *config*."""
     directory: Path
     """The directory that holds the server's state."""
-    storage: str = ""
-    """The format of the state file. If it is empty, the format of the existing file is used."""
     state: str = Register.kind
     """The name of the state machine. The default has Redis's keys, plus one value without a key."""
     transport: str = "auto"
@@ -106,11 +104,6 @@ class ServerOptions:
     Two optimizations are used only if this is true: the state is saved to disk in a separate
     thread, and the clients' sockets are read in batches.
     """
-
-    def __post_init__(self) -> None:
-        """Fill in a missing *storage*: the format of the existing state file, or the default."""
-        storage = self.storage or detect_storage_kind(self.directory, self.uid)
-        object.__setattr__(self, "storage", storage)
 
     @property
     def peer_address(self) -> Address:
@@ -192,7 +185,7 @@ class ServerOptions:
     @property
     def state_path(self) -> Path:
         """The path of the server's state file."""
-        return self.directory / f"{self.uid}{STATE_FILE_SUFFIXES[self.storage]}"
+        return self.directory / f"{self.uid}{LOG_SUFFIX}"
 
     def _listen_address(self, address: Address) -> Address:
         """Return the TCP *address*. If the ``listen`` option is set, it determines the host."""

@@ -188,7 +188,7 @@ class _Process:
         arm_exit_watchdog()
         path = self.options.state_path
         if str(path) not in reason:
-            reason += f" (Its state: {path}, as {self.options.storage}.)"
+            reason += f" (Its state: {path}.)"
         # Only a service manager needs to be told not to restart the server. Everybody else gets the
         # documented exit code, EXIT_HALTED.
         is_permanent = self.service_manager.is_present and self._is_halted_permanently
@@ -260,9 +260,8 @@ class _Process:
             lines = stack if shows_stack else [verbose_hint()]
             for line in lines:
                 print_line(line)
-        location = f"{self.options.directory} ({self.options.storage})"
         position = status.describe_position(server.replica, shows_value=not self.options.is_quiet)
-        print_line(Text(f"  state: {location}, {position}"))
+        print_line(Text(f"  state: {self.options.directory}, {position}"))
         if self.options.config.cluster_key_file is not None:
             keys = ", ".join(fingerprints_of(server.messenger.encryption.keys))
             print_line(Text(f"  cluster's keys: {keys}"))

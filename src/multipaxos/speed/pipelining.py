@@ -17,9 +17,8 @@ spec/README.md has the safety argument. Only one lease renewal is in flight at a
 successor would have to wait out each renewal in turn. When the master's lease runs out, the other
 servers exchange their early votes, and so learn the links in flight without a new round.
 
-The price is more and smaller links, which take more CPU time and more saves. The SQLite and JSON
-storages write all early votes again with each save. A new master needs two round trips for each
-link that only one surviving server has voted for.
+The price is more and smaller links, which take more CPU time and more saves. A new master needs
+two round trips for each link that only one surviving server has voted for.
 """
 
 import re

@@ -241,9 +241,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "The recent links that `multipaxos history` can show: "
             "<configuration.limits.HISTORY_MAX> links by default. Their total size is limited to "
-            "<runtime.storage.log_storage.HISTORY_BYTES_MAX> bytes, or to "
-            "<runtime.storage.link_rows.HISTORY_BYTES_MAX> bytes if the server stores its state in "
-            "SQLite."
+            "<runtime.storage.log_storage.HISTORY_BYTES_MAX> bytes."
         ),
         (
             "The recent changes that a server keeps for clients that watch keys: "

@@ -22,7 +22,6 @@ from multipaxos.cli.framework.parameters import (
     state_dir_option,
     state_directory,
     state_option,
-    storage_option,
     transport_option,
     verbose_option,
 )
@@ -60,7 +59,6 @@ CLIENT_PORT_BASE = 7000
     help="The cluster's configuration, as TOML. Default: servers A, B and C on this machine.",
 )
 @state_dir_option
-@storage_option
 @state_option
 @transport_option
 @strategy_options

@@ -109,7 +109,7 @@ def number_ranges(text: str, _name: str) -> tuple[int, ...]:
     "--storage",
     type=click.Choice(STORAGES),
     default="simulated",
-    help="The storage: simulated, or a real one on simulated disks.",
+    help="The storage: simulated, or the real log on simulated disks.",
 )
 @click.option(
     "--recipes",

@@ -1,5 +1,5 @@
 """
-Supplies the simulator with the production storage engines and peer messaging code.
+Supplies the simulator with the production storage and peer messaging code.
 
 It lives in the CLI because the simulator must not import the server runtime.
 """
@@ -24,8 +24,7 @@ from multipaxos.instruments.simulation.servers.addresses import (
 )
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.ports import Storage
-from multipaxos.runtime.storage import JsonStorage, LogStorage
-from multipaxos.runtime.storage.base import FileStorage
+from multipaxos.runtime.storage import LogStorage
 
 HISTORY_MAX = 20
 """The links kept as history. Each save writes them all, and no simulated client needs more."""
@@ -51,13 +50,10 @@ def disk_factory(plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
     """Return a function that makes the servers' disks for the storage in *plan*."""
     if plan.storage == "simulated":
         return lambda _uid: SimulatedDisk()
-    client_sessions_max = plan.sized_settings.sessions_max
-    settings = {"machine": plan.machine, "sessions_max": client_sessions_max}
-    if plan.storage == "json":
-        return partial(FileDisk, make_storage=partial(json_storage, **settings))
-    return partial(
-        FileDisk, make_storage=partial(log_storage, **settings), faulty_operations=LOG_CRASH_STEPS
+    make_storage = partial(
+        log_storage, machine=plan.machine, sessions_max=plan.sized_settings.sessions_max
     )
+    return partial(FileDisk, make_storage=make_storage, faulty_operations=LOG_CRASH_STEPS)
 
 
 def make_messenger(
@@ -74,16 +70,15 @@ def build_run(plan: RunPlan, **options: Any) -> RandomRun:
     return RandomRun(plan, disks=disk_factory(plan), messengers=make_messenger, **options)
 
 
-def _make_storage(
-    storage_class: type[FileStorage],
+def log_storage(
     files: SimulatedFileSystem,
     uid: PeerID,
     *,
     machine: StateMachine,
     sessions_max: int,
 ) -> Storage:
-    """Return an instance of *storage_class* on the simulated file system *files*."""
-    return storage_class(
+    """Return a log on the simulated file system *files*."""
+    return FrequentCheckpointLog(
         Path("/state"),
         cluster=CLUSTER,
         uid=uid,
@@ -92,7 +87,3 @@ def _make_storage(
         history_max=HISTORY_MAX,
         files=files,
     )
-
-
-json_storage = partial(_make_storage, JsonStorage)
-log_storage = partial(_make_storage, FrequentCheckpointLog)

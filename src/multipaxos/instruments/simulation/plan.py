@@ -54,7 +54,7 @@ from multipaxos.trace import printable
 
 Numbered = TypeVar("Numbered", Fault, OperatorStep, Request)
 
-STORAGES = ("simulated", "json", "log")
+STORAGES = ("simulated", "log")
 DEFAULT_CLIENTS = 3
 CLIENTS_MAX = 100
 SESSIONS_MAX = 10_000
@@ -111,7 +111,7 @@ class RunPlan:
     bug: str | None = None
     """The name of a deliberate bug to inject into the servers."""
     storage: str = "simulated"
-    """A model of the disk, or one of the real file formats in STORAGES."""
+    """Either "simulated", a model of the disk, or "log", the real storage on a simulated disk."""
     founded: bool = False
     """
     Whether the servers begin with the first log entry, which creates the cluster, already on their

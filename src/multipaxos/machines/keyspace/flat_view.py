@@ -17,12 +17,10 @@ from typing import Any
 from typing_extensions import override
 
 from multipaxos.machines.json_values import are_ascii_strings
-from multipaxos.machines.keyspace import pages
 from multipaxos.machines.keyspace.databases import (
     DATABASE_MARKER,
     DATABASE_PREFIX_LENGTH,
     DATABASE_PREFIXES,
-    database_entries,
     other_databases,
     split_qualified_key,
     with_databases,
@@ -58,28 +56,6 @@ def entry_count(state: State) -> int:
     if type(state) is not Map:
         return 0
     return len(state) + sum(map(len, other_databases(state).values()))
-
-
-def changed_pages(
-    old_state: Entries, new_state: Entries, qualified_keys: Iterable[str]
-) -> Iterator[str]:
-    """
-    Yield the qualified keys of the hidden entries that differ between *old_state* and *new_state*.
-
-    Most hidden entries are pages. *qualified_keys* are the keys used by the commands that ran
-    between the two states.
-    """
-    if not (other_databases(old_state) or other_databases(new_state)):
-        yield from pages.changed_pages(old_state, new_state, qualified_keys)
-        return
-    yield OTHER_DATABASES_KEY
-    keys = defaultdict[int, list[str]](list)
-    for database, key in map(split_qualified_key, qualified_keys):
-        keys[database].append(key)
-    for database, prefix in enumerate(DATABASE_PREFIXES):
-        old = database_entries(old_state, database)
-        new = database_entries(new_state, database)
-        yield from map(prefix.__add__, pages.changed_pages(old, new, keys[database]))
 
 
 def _split_databases(state: Entries) -> dict[int, Entries]:

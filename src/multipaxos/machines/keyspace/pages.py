@@ -16,11 +16,11 @@ quota and included in backups until then. A COPY is charged and saved in full.
 :mod:`multipaxos.machines.collections.tree` has the tree's algorithms.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from multipaxos.machines.keyspace.entries import Entries, Entry, value_at_time
+from multipaxos.machines.keyspace.entries import Entry, value_at_time
 from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import StoredText
 from multipaxos.machines.state_machine import State
@@ -210,32 +210,3 @@ def stream_counters(get_entry: Callable[[str], Any], text: str) -> list[str]:
         page = get_entry(last_child)[0]
     last_line = page[page.rfind("\n") + 1 :]
     return last_line.split("\t")[1:]
-
-
-def changed_pages(old_state: Entries, new_state: Entries, keys: Iterable[str]) -> Iterator[str]:
-    """
-    Yield the keys of the pages that differ between the states *old_state* and *new_state*.
-
-    Only the collections stored under *keys* are searched, so pass every key that a command has
-    named between the two states. A change to a page also replaces all its ancestors in the tree. So
-    if a page is the same object in both states, the search skips its descendants.
-    """
-    if META_PAGE_KEY not in old_state and META_PAGE_KEY not in new_state:
-        return
-    headers = [
-        collection_header(entries.get(key)) for key in keys for entries in (old_state, new_state)
-    ]
-    roots = [header.root for header in headers if header and header.root]
-    to_visit = [META_PAGE_KEY, *roots]
-    seen: set[str] = set()
-    while to_visit:
-        key = to_visit.pop()
-        old = old_state.get(key)
-        new = new_state.get(key)
-        if old is not new and key not in seen:
-            seen.add(key)
-            yield key
-            for entry in (old, new):
-                if entry and type(entry[0]) is tuple:
-                    children = entry[0][0]
-                    to_visit += children

@@ -196,8 +196,7 @@ def disk_space_at(state_path: Path) -> DiskSpace | None:
     """Return the disk space at *state_path*; None if it is unknown."""
     try:
         disk = shutil.disk_usage(state_path.parent)
-        # Count the state file and its auxiliary files: SQLite's write-ahead log, or a new state
-        # file that is being written.
+        # Count the state file and the next one, while that is being written.
         paths = state_path.parent.glob(f"{state_path.name}*")
         state_bytes = sum(path.stat().st_size for path in paths)
     except OSError:

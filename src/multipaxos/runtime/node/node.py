@@ -333,7 +333,6 @@ class Node:
             about={
                 "process": os.getpid(),
                 "strategies": self.options.strategies,
-                "storage": self.options.storage,
                 "state": self.machine.kind,
                 "sessions_max": self.config.settings.sessions_max,
                 **quorums_for_header(self.replica.usual_quorums),  # Those of all links but link 0.

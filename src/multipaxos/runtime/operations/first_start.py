@@ -57,7 +57,7 @@ def _use_bootstrap_file(
     storage: Storage,
 ) -> None:
     suffixes = {path.suffix for path in options.directory.iterdir()}
-    is_empty = suffixes.isdisjoint(STATE_FILE_SUFFIXES.values())
+    is_empty = suffixes.isdisjoint(STATE_FILE_SUFFIXES)
     has_backup = bool(suffixes & BACKUP_SUFFIXES)
     if is_empty and options.shares_directory and not (has_backup or _is_any_running(options)):
         _write_bootstrap_files(options, empty_replica)

@@ -1,27 +1,26 @@
 """
-What all storage formats share: opening, identity checks, conversion and error reporting.
+The part of a storage that is independent of its format: opening, identity checks and errors.
 
 A storage holds a server's Paxos acceptor state, its data, and its recently decided links. An "old
 copy" is a state file that was rolled back, for example by restoring the disk from a backup.
 """
 
 import os
-import sqlite3
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass
 from operator import attrgetter
 from pathlib import Path
-from typing import ClassVar, TypeVar
+from typing import TypeVar
 
 import msgspec
 
 from composable_paxos import AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
-from multipaxos.chain.links import DecidedLink, DurableState, Link, Snapshot, Updates
+from multipaxos.chain.links import DecidedLink, DurableState, Link, Snapshot
 from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, directory_setting
-from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of, version_of_machine
+from multipaxos.machines.charter import version_of_machine
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import MalformedDatagramError, decode
 from multipaxos.runtime.ports import StorageError, StorageOptionError
@@ -35,19 +34,14 @@ Converts the time spent applying links to bytes, so that slow links bring a chec
 A short command, such as SORT with STORE, can take seconds. A restart must not replay thousands.
 """
 FORMAT = 5
-"""
-The newest format version of state files, for every kind of storage. Higher versions are refused.
-
-A file keeps an older format until its state needs a newer one. Until then the server can be
-downgraded. Afterwards an older release must refuse the file, because that release would take part
-in Paxos with outdated rules.
-"""
-FORMAT_WITHOUT_QUOTA = 4
-"""The format version in which new state files are created. It cannot record a storage quota."""
-FORMAT_WITHOUT_CHARTER = 3
-"""The oldest format version that can still be read. It does not record the cluster's members."""
-STATE_FILE_SUFFIXES = {"log": ".state", "sqlite": ".sqlite3", "json": ".json"}
-"""The file suffix of each kind of storage. A new server uses the first kind."""
+"""The format version of the state files that a server writes. Higher versions are refused."""
+OLDEST_FORMAT = 3
+"""The oldest format version that can still be read."""
+LOG_SUFFIX = ".state"
+SQLITE_SUFFIX = ".sqlite3"
+JSON_SUFFIX = ".json"
+STATE_FILE_SUFFIXES = (LOG_SUFFIX, SQLITE_SUFFIX, JSON_SUFFIX)
+"""The suffixes of the files that may hold a server's state. A server writes only the log."""
 
 TEMPORARY_SUFFIX = ".new"
 """The suffix of a state file while it is being written."""
@@ -122,15 +116,6 @@ def build_acceptor_state(
     return AcceptorState(promised_id=promised, accepted_id=accepted, accepted_value=value)
 
 
-def detect_storage_kind(directory: Path, uid: str) -> str:
-    """Return the kind of storage that holds *uid*'s state in *directory*, or the default kind."""
-    # Unlike Path.exists, lexists raises no error. Opening the storage will report any problem.
-    for kind, suffix in STATE_FILE_SUFFIXES.items():
-        if os.path.lexists(directory / f"{uid}{suffix}"):
-            return kind
-    return next(iter(STATE_FILE_SUFFIXES))
-
-
 def is_replayable(save: Save, before: DurableState) -> bool:
     """
     Return whether the new state in *save* can be rebuilt by replaying ``save.decided``.
@@ -162,16 +147,6 @@ class FileStorage(ABC):
     After a failed save, the disk's contents are uncertain, so all further saves are refused.
 
     The file is opened on first use, which may raise StorageError.
-    """
-
-    kind: ClassVar[str]
-    why_old: ClassVar = "it was restored, or its end was lost"
-    """The likely reasons why a file of this kind is an old copy, for the error message."""
-    converts: ClassVar[tuple[type["FileStorage"], ...]] = ()
-    """
-    The other kinds of storage whose files this class converts into its own format.
-
-    Opening fails if this server has a state file of another kind that is not listed here.
     """
 
     directory: Path
@@ -207,16 +182,14 @@ class FileStorage(ABC):
         with suppress(OSError):
             # Make the path absolute, because the program may change its working directory later.
             self.directory = self.directory.absolute()
-        self.path = self.unresolved_path = (
-            self.directory / f"{self.uid}{STATE_FILE_SUFFIXES[self.kind]}"
-        )
+        self.path = self.unresolved_path = self.directory / f"{self.uid}{LOG_SUFFIX}"
         """
         *unresolved_path* is the state file's path in the state directory.
 
         *path* is the file's real location. The two differ if *unresolved_path* is a symbolic link.
         """
         self.identity = FileIdentity(
-            format=FORMAT_WITHOUT_QUOTA,
+            format=FORMAT,
             cluster=self.cluster,
             uid=self.uid,
             machine=self.machine.kind,
@@ -242,13 +215,11 @@ class FileStorage(ABC):
             raise StorageError(f"an earlier save to {self.path} failed, so nothing more is saved")
         directory_lock = self._directory_lock or self._open()
         self.check()
-        if self.identity.format < FORMAT:
-            self._upgrade_format(_required_format(save.state))
         self._has_failed = True
         saves = self.saves + 1
         try:
             self._write(save, self._state, saves)
-        except (OSError, sqlite3.Error, MalformedDatagramError) as error:
+        except (OSError, MalformedDatagramError) as error:
             raise self._save_error(error) from error
         self._has_failed = False
         self._state = save.state
@@ -285,7 +256,7 @@ class FileStorage(ABC):
             self._open()
         try:
             return self._newest_links(count)
-        except (sqlite3.Error, CorruptStateError, MalformedDatagramError) as error:
+        except (CorruptStateError, MalformedDatagramError) as error:
             raise StorageError(
                 f"cannot read the history in {self.path}: {describe_error(error)}"
             ) from error
@@ -312,12 +283,16 @@ class FileStorage(ABC):
             directory_lock.file.close()
 
     @abstractmethod
-    def _read(self) -> StateFileContents | None:
-        """Return the file's contents, or None if it does not exist. Raises CorruptStateError."""
+    def _load(self, directory_lock: DirectoryLock) -> None:
+        """Read the state, and pass it to :meth:`_check_and_resume`. Raises StorageError."""
+
+    @abstractmethod
+    def _prepare_to_resume(self, state: DurableState, saves: int) -> None:
+        """Prepare to continue from a loaded *state*, which has passed all checks."""
 
     @abstractmethod
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
-        """Make *save* durable; *before* is the previous state. Raises OSError or sqlite3.Error."""
+        """Make *save* durable; *before* is the previous state. Raises OSError."""
 
     @abstractmethod
     def _is_in_place(self) -> bool:
@@ -330,15 +305,6 @@ class FileStorage(ABC):
     @abstractmethod
     def _close_file(self) -> None:
         """Release the file."""
-
-    def _prepare_to_resume(  # noqa: B027 - only LogStorage overrides it
-        self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
-    ) -> None:
-        """
-        Prepare to continue from a loaded *state*, which has passed all checks.
-
-        *history* is given only if the state was converted from another kind of storage.
-        """
 
     def _suffixed_path(self, suffix: str) -> Path:
         return self.path.with_name(self.path.name + suffix)
@@ -357,55 +323,16 @@ class FileStorage(ABC):
         self.files.rename(self._suffixed_path(TEMPORARY_SUFFIX), self.path)
         self.files.sync_directory(self.path.parent)
 
-    def _upgrade_format(self, version: int) -> None:
-        if version > self.identity.format:
-            self.identity = msgspec.structs.replace(self.identity, format=version)
-
     def _open(self) -> DirectoryLock:
         self._directory_lock = directory_lock = DirectoryLock(self.directory, self.uid, self.files)
         try:
-            old = self._storage_to_convert()
-            if old is None:
-                self._check_and_resume(self._read_or_refuse(), directory_lock)
-            else:
-                self._convert(old, directory_lock)
+            self._load(directory_lock)
         except BaseException:
             self._state = None
             self.close()
             raise
         return directory_lock
 
-    def _storage_to_convert(self) -> "FileStorage | None":
-        """
-        Return a storage for a file of another kind that must be converted, if there is one.
-
-        Raise StorageError if there is a file of a kind that cannot be converted.
-        """
-        for kind, suffix in STATE_FILE_SUFFIXES.items():
-            other = self.unresolved_path.with_suffix(suffix)
-            if kind == self.kind or not self.files.exists(other):
-                continue
-            for storage in self.converts:
-                if storage.kind == kind:
-                    return self._make_similar_storage(storage, self.directory)
-            raise StorageOptionError(
-                f"the state of {self.uid} is in {other}: start it with --storage-format {kind}. "
-                f"A new state would forget what {self.uid} promised"
-            )
-        return None
-
-    def _make_similar_storage(self, storage: type["FileStorage"], directory: Path) -> "FileStorage":
-        return storage(
-            directory,
-            cluster=self.cluster,
-            uid=self.uid,
-            machine=self.machine,
-            sessions_max=self.sessions_max,
-            history_max=self.history_max,
-            files=self.files,
-        )
-
-    # ruff: disable[SLF001] - these methods drive a second FileStorage
     def _rescue(self, state: DurableState) -> str:
         """Write *state* to a new directory; return what the operator should do."""
         if not self.rescues_state():
@@ -414,7 +341,16 @@ class FileStorage(ABC):
         try:
             if self.files.exists(directory):
                 self.files.rename(directory, Path(f"{directory}-{os.urandom(4).hex()}"))
-            with closing(self._make_similar_storage(type(self), directory)) as copy:
+            copy = type(self)(
+                directory,
+                cluster=self.cluster,
+                uid=self.uid,
+                machine=self.machine,
+                sessions_max=self.sessions_max,
+                history_max=self.history_max,
+                files=self.files,
+            )
+            with closing(copy):
                 copy.identity = self.identity
                 copy.saves = self.saves - 1
                 copy.save(Save(state=state))
@@ -422,50 +358,9 @@ class FileStorage(ABC):
             return f"Its state could not be rescued: {describe_error(error)}"
         return f"Its state was rescued. {self._restore_advice()}"
 
-    def _convert(self, old: "FileStorage", directory_lock: DirectoryLock) -> None:
-        """Copy the state of the storage *old* into our file, and only then rename the old file."""
+    def _resume_from(self, state: DurableState, saves: int) -> None:
         try:
-            contents = old._read_or_refuse()
-            assert contents is not None, "its file exists, and we hold the lock"
-            self._refuse_unless_copy_of(contents, old.path)
-            old._directory_lock = directory_lock
-            old._check_and_resume(contents, directory_lock)
-            history = old.history(self.history_max)
-        finally:
-            old._close_file()
-        self.identity = old.identity
-        self._upgrade_format(FORMAT_WITHOUT_QUOTA)
-        assert old._state is not None
-        self._resume_from(old._state, old.saves, history)
-        try:
-            self.files.rename(old.unresolved_path, Path(f"{old.unresolved_path}.old"))
-            self.files.sync_directory(self.directory)
-        except OSError as error:
-            raise self._save_error(error) from error
-
-    # ruff: enable[SLF001]
-
-    def _refuse_unless_copy_of(self, contents: StateFileContents, path: Path) -> None:
-        """
-        Before a conversion, raise StorageError if it would overwrite a different state.
-
-        *contents* is the state to convert, read from *path*. If this storage's own file exists, it
-        must be a copy of that state, left by an interrupted conversion.
-        """
-        existing = self._read_or_refuse()
-        if existing and (
-            existing.identity.file != contents.identity.file or existing.saves > contents.saves
-        ):
-            raise StorageError(
-                f"{self.uid} has two states, {self.path} and {path}. Move away the one "
-                "that it did not use last"
-            )
-
-    def _resume_from(
-        self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
-    ) -> None:
-        try:
-            self._prepare_to_resume(state, saves, history)
+            self._prepare_to_resume(state, saves)
         except (OSError, MalformedDatagramError) as error:
             raise StorageError(
                 f"cannot rewrite {self.path}: {describe_error(error)}. A start needs room for a "
@@ -504,28 +399,26 @@ class FileStorage(ABC):
             "it sends nothing that it may forget: fix the cause and restart it"
         )
 
-    def _read_or_refuse(self) -> StateFileContents | None:
+    @contextmanager
+    def _reading(self, path: Path) -> Iterator[None]:
+        """Turn an error in reading the state file at *path* into a StorageError with advice."""
         try:
-            self.path = self.files.resolve_symlink(self.unresolved_path)
-            return self._read()
+            yield
         except (CorruptStateError, MalformedDatagramError) as error:
             raise StorageError(
-                f"{self.path} is damaged: {error}. What {self.uid} promised is lost. "
+                f"{path} is damaged: {error}. What {self.uid} promised is lost. "
                 f"{_move_away_advice(self.uid)}. Do not put an older copy in its place"
             ) from error
-        except (OSError, sqlite3.Error) as error:
+        except OSError as error:
             raise StorageError(
-                f"cannot read {self.path}: {describe_error(error)}. The file may be intact: fix "
+                f"cannot read {path}: {describe_error(error)}. The file may be intact: fix "
                 "the cause and start again"
             ) from error
 
     def _check_and_resume(
-        self, contents: StateFileContents | None, directory_lock: DirectoryLock
+        self, contents: StateFileContents, path: Path, directory_lock: DirectoryLock
     ) -> None:
-        if contents is None:
-            if directory_lock.recorded_saves:
-                self._report_missing(directory_lock)
-            return
+        """Continue from the *contents* of the file at *path*, unless they are foreign or old."""
         recorded_saves = directory_lock.recorded_saves.get(contents.identity.file, 0)
         is_rolled_back = recorded_saves > contents.saves and not self.is_restored
         if (
@@ -533,28 +426,31 @@ class FileStorage(ABC):
             and not is_rolled_back
             and self._has_other_options(contents.identity)
         ):
-            self._reset_state(contents.state.birth)
+            self._reset_state(contents)
             return
-        self._check_identity(contents.identity)
+        self._check_identity(contents.identity, path)
         if is_rolled_back:
             uid = self.uid
+            cause = "it was restored, or its end was lost"
+            if path.suffix == SQLITE_SUFFIX:
+                cause = "with SQLite, the file ending in -wal is part of it"
             advice = _move_away_advice(uid)
             # Servers that a program starts with multipaxos.join() have no command-line options.
             if self.identity.cluster != JOIN_CLUSTER_NAME:
                 advice += ". With --restored it does the same, but begins with this copy"
             raise StorageError(
-                f"{self.path} is an old copy: it was saved {contents.saves} times, but the latest "
-                f"state of {uid} {recorded_saves} times ({self.why_old}). "
+                f"{path} is an old copy: it was saved {contents.saves} times, but the latest "
+                f"state of {uid} {recorded_saves} times ({cause}). "
                 f"{self._restore_advice()}. {advice}"
             )
         if directory_lock.recorded_saves and not recorded_saves and not self.is_restored:
             self.tell(
-                f"{self.path} is not the state that {self.uid} used last, according to "
+                f"{path} is not the state that {self.uid} used last, according to "
                 f"{directory_lock.path.name}: if it is an old copy, stop the server and move it "
                 "away"
             )
-        self.identity = contents.identity
-        self._resume_from(contents.state, contents.saves, None)
+        self.identity = msgspec.structs.replace(contents.identity, format=FORMAT)
+        self._resume_from(contents.state, contents.saves)
 
     def _report_missing(self, directory_lock: DirectoryLock) -> None:
         uid = self.uid
@@ -576,7 +472,7 @@ class FileStorage(ABC):
         expected = msgspec.structs.replace(self.identity, format=stored.format, file=stored.file)
         return stored.uid == expected.uid and stored != expected
 
-    def _reset_state(self, incarnation_id: str) -> None:
+    def _reset_state(self, empty: StateFileContents) -> None:
         """
         Replace an empty state that was created for another cluster name or state machine.
 
@@ -584,50 +480,36 @@ class FileStorage(ABC):
         keep using the same directory.
         """
         self._close_file()
-        state = DurableState(birth=incarnation_id, snapshot=Snapshot(value=self.machine.initial()))
+        self.identity = msgspec.structs.replace(self.identity, file=empty.identity.file)
+        state = DurableState(
+            birth=empty.state.birth, snapshot=Snapshot(value=self.machine.initial())
+        )
         self.save(Save(state=state))
 
-    def _check_identity(self, stored: FileIdentity) -> None:
+    def _check_identity(self, stored: FileIdentity, path: Path) -> None:
         expected = self.identity
         is_same_server = (stored.cluster, stored.uid) == (expected.cluster, expected.uid)
         matches = is_same_server and stored.machine == expected.machine
         if expected.cluster == JOIN_CLUSTER_NAME and not matches:
             raise StorageOptionError(
-                f"{self.path} is the state of server {stored.uid} of cluster {stored.cluster}, "
+                f"{path} is the state of server {stored.uid} of cluster {stored.cluster}, "
                 f"with the machine {stored.machine}: give this replica a directory of its own"
             )
         if not is_same_server:
             raise StorageOptionError(
-                f"{self.path} is the state of server {stored.uid} of cluster {stored.cluster}, not "
+                f"{path} is the state of server {stored.uid} of cluster {stored.cluster}, not "
                 f"of {expected.uid} of {expected.cluster}. If the cluster was given a new name, "
                 "give it the old one back; another cluster needs a separate directory: set it with "
                 "--state-dir"
             )
         if stored.machine != expected.machine:
             raise StorageOptionError(
-                f"{self.path} holds the state machine {stored.machine}, not "
+                f"{path} holds the state machine {stored.machine}, not "
                 f"{expected.machine}: a chain keeps the kind that it was founded with. Start the "
                 f"server with --state-machine {stored.machine}. Only a new cluster, without "
                 "these values, can have another kind: give it a separate directory with "
                 "--state-dir"
             )
-
-
-def _required_format(state: DurableState) -> int:
-    """
-    Return the oldest format version that can represent *state*.
-
-    A log entry that the server has accepted counts too, even if that entry is not decided yet.
-    """
-    accepted = state.acceptor.accepted_value
-    charter = state.snapshot.charter
-    updates = accepted.updates if isinstance(accepted, Updates) else ()
-    reconfigurations = [update.command for update in updates if update.command[0] == MULTIPAXOS]
-    if quota_mib_of(charter) or any(command[1:2] == ("QUOTA",) for command in reconfigurations):
-        return FORMAT
-    if charter is None and not reconfigurations:
-        return FORMAT_WITHOUT_CHARTER
-    return FORMAT_WITHOUT_QUOTA
 
 
 def _move_away_advice(uid: str) -> str:
@@ -647,7 +529,7 @@ def check_format_version(version: int, path: Path) -> None:
         )
     if version < 1:
         raise CorruptStateError(f"there is no format {version}")
-    if version < FORMAT_WITHOUT_CHARTER:
+    if version < OLDEST_FORMAT:
         raise StorageError(
             f"{path} has format {version}, from an older version of this program; this one reads "
             f"format {FORMAT}: start the older version. To upgrade, start a new cluster with this "

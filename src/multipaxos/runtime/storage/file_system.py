@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from operator import attrgetter
 from pathlib import Path
-from typing import BinaryIO, NamedTuple, Protocol
+from typing import BinaryIO, Protocol
 
 from typing_extensions import override
 
@@ -28,18 +28,6 @@ WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 _device_and_inode: Callable[[os.stat_result], tuple[int, int]] = attrgetter("st_dev", "st_ino")
 file_calls = native.file_calls
 """This platform's ``pread``, ``pwrite`` and ``fdatasync``."""
-
-
-class FileSignature(NamedTuple):
-    """
-    The metadata that is compared to detect that a file has changed.
-
-    *file_id* is the pair of the file's device number and inode number.
-    """
-
-    file_id: tuple[int, int]
-    size: int
-    modified_ns: int
 
 
 class OpenFile(Protocol):
@@ -89,9 +77,6 @@ class FileSystem(Protocol):
 
         Raises OSError if *path* exists but does not lead to a regular file.
         """
-
-    def signature(self, path: Path) -> FileSignature | None:
-        """Return the file's inode, size and mtime; None if it is missing or cannot be accessed."""
 
     def read(self, path: Path) -> bytes:
         """Return the content of the file at *path*."""
@@ -162,14 +147,6 @@ class RealFileSystem:
         target = path.resolve()
         _check_owner(target.parent)
         return target
-
-    def signature(self, path: Path) -> FileSignature | None:
-        """Return the file's inode, size and mtime; None if it is missing or cannot be accessed."""
-        try:
-            status = path.stat()
-        except OSError:
-            return None
-        return FileSignature(_device_and_inode(status), status.st_size, status.st_mtime_ns)
 
     def read(self, path: Path) -> bytes:
         """Return the contents of *path*."""

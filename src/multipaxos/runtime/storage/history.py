@@ -36,15 +36,6 @@ EncodedLink: TypeAlias = tuple[int, bytes]
 _LEASE_PREFIX = b'{"kind":"master"'
 
 
-def unmerged_max(history_max: int) -> int:
-    """
-    Return how many of the newest links are kept unchanged in a history of *history_max* links.
-
-    Among the older links, consecutive renewals of the master's lease are merged to save space.
-    """
-    return history_max // 2
-
-
 def merge_renewal(before: DecidedLink, after: DecidedLink) -> DecidedLink | None:
     """Merge two adjacent links if *after* only renews the lease in *before*; else return None."""
     lease = before.link
@@ -56,18 +47,6 @@ def merge_renewal(before: DecidedLink, after: DecidedLink) -> DecidedLink | None
         return None
     bid = f"{MERGED_RENEWALS_PREFIX}{merged_renewal_count(lease.bid) + 1 + renewals}"
     return DecidedLink(number=after.number, link=replace(renewal, bid=bid))
-
-
-def merge_renewals(links: Iterable[DecidedLink]) -> list[DecidedLink]:
-    """Return *links*, oldest first, with each lease and its consecutive renewals merged."""
-    result: list[DecidedLink] = []
-    for link in links:
-        merged = merge_renewal(result[-1], link) if result else None
-        if merged is None:
-            result.append(link)
-        else:
-            result[-1] = merged
-    return result
 
 
 class RecentLinks:
@@ -82,7 +61,8 @@ class RecentLinks:
         self.size = 0
         """The total size of the links, in bytes."""
         self._links_max = links_max
-        self._unmerged_max = unmerged_max(links_max)
+        self._unmerged_max = links_max // 2
+        """How many of the newest links stay unchanged. Older renewals are merged to save space."""
         self._bytes_max = bytes_max
         self._older: deque[EncodedLink] = deque()
         """The older links, in which each lease is merged with its renewals."""

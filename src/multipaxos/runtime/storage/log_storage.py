@@ -6,9 +6,10 @@ A save makes the server's new Paxos votes and decided links durable. ``saves`` c
 
 from binascii import crc32
 from collections import deque
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import ClassVar
 
 from typing_extensions import override
@@ -16,7 +17,10 @@ from typing_extensions import override
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
 from multipaxos.machines.chunking import count_arguments
+from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.base import (
+    JSON_SUFFIX,
+    SQLITE_SUFFIX,
     TEMPORARY_SUFFIX,
     FileStorage,
     StateFileContents,
@@ -25,12 +29,11 @@ from multipaxos.runtime.storage.base import (
 )
 from multipaxos.runtime.storage.blocks import is_mostly_deleted
 from multipaxos.runtime.storage.directory_lock import DirectoryLock
-from multipaxos.runtime.storage.downgrade import block_older_versions
 from multipaxos.runtime.storage.history import RecentLinks
-from multipaxos.runtime.storage.json_storage import JsonStorage
+from multipaxos.runtime.storage.json_reader import read_json
 from multipaxos.runtime.storage.log_format import SAVE, checkpoint_records, encode_save, read_log
 from multipaxos.runtime.storage.records import Record, RecordWriter, read_records
-from multipaxos.runtime.storage.sqlite_storage import SqliteStorage
+from multipaxos.runtime.storage.sqlite_reader import read_sqlite
 from multipaxos.system.platforms import IS_WINDOWS
 
 HISTORY_BYTES_MAX = 4 * 2**20
@@ -100,10 +103,6 @@ class LogStorage(FileStorage):
     synced and renamed. So ``<uid>.state`` always holds the whole state.
     """
 
-    kind = "log"
-    converts = (SqliteStorage, JsonStorage)
-    """The other kinds of storage whose files are converted to this format."""
-
     replay_words: ClassVar = 200_000
     """
     A new checkpoint is due once the saves since the last one hold this many words (command names
@@ -145,8 +144,6 @@ class LogStorage(FileStorage):
         """How much loading would have to replay, counted in command names and arguments."""
         self._torn_bytes = 0
         """The size of an incomplete last record that loading found."""
-        self._format = 0
-        """The format version in the header of the open file."""
 
     @property
     def is_writing_checkpoint(self) -> bool:
@@ -161,39 +158,73 @@ class LogStorage(FileStorage):
         self._bookkeeping_at = 0
 
     @override
-    def _open(self) -> DirectoryLock:
-        directory_lock = super()._open()
-        try:
-            block_older_versions(self.unresolved_path, self.files)
-        except OSError as error:
-            self.close()
-            raise self._save_error(error) from error
-        return directory_lock
+    def _load(self, directory_lock: DirectoryLock) -> None:
+        contents = self._read_log()
+        candidates = map(self.unresolved_path.with_suffix, (SQLITE_SUFFIX, JSON_SUFFIX))
+        old_files = list(filter(self.files.exists, candidates))
+        if len(old_files) > 1:
+            raise self._two_states_error(*old_files)
+        if old_files:
+            self._convert(old_files[0], contents, directory_lock)
+        elif contents is not None:
+            self._check_and_resume(contents, self.path, directory_lock)
+        elif directory_lock.recorded_saves:
+            self._report_missing(directory_lock)
 
-    @override
-    def _read(self) -> StateFileContents | None:
+    def _read_log(self) -> StateFileContents | None:
         self._history = RecentLinks(self.history_max, HISTORY_BYTES_MAX)
         self._pending_history = []
+        with self._reading(self.unresolved_path):
+            self.path = self.files.resolve_symlink(self.unresolved_path)
+        with (
+            self._reading(self.path),
+            suppress(FileNotFoundError),
+            self.files.open_to_read(self.path) as file,
+        ):
+            records = read_records(file, self._record_torn_write)
+            return read_log(records, self.path, self.machine, self._history)
+        return None
+
+    def _convert(
+        self, old_file: Path, log: StateFileContents | None, directory_lock: DirectoryLock
+    ) -> None:
+        """
+        Write the state in *old_file* to the log, and only then rename that file.
+
+        So after a crash, the old file still holds the state. An existing *log* must be a copy of
+        that state, which such a crash has left.
+        """
+        self._history = RecentLinks(self.history_max, HISTORY_BYTES_MAX)
+        with self._reading(old_file):
+            path = self.files.resolve_symlink(old_file)
+            if old_file.suffix == SQLITE_SUFFIX:
+                old = read_sqlite(path, self.files, self._history, self.machine)
+            else:
+                old = read_json(path, self.files, self._history)
+        if log and (log.identity.file != old.identity.file or log.saves > old.saves):
+            raise self._two_states_error(self.path, old_file)
+        self._check_and_resume(old, old_file, directory_lock)
         try:
-            with self.files.open_to_read(self.path) as file:
-                records = read_records(file, self._record_torn_write)
-                return read_log(records, self.path, self.machine, self._history)
-        except FileNotFoundError:
-            return None
+            self.files.rename(old_file, Path(f"{old_file}.old"))
+            self.files.sync_directory(self.directory)
+        except OSError as error:
+            raise self._save_error(error) from error
+        self.tell(f"converted its state to {self.path}. The old file stays as {old_file}.old")
+
+    def _two_states_error(self, *paths: Path) -> StorageError:
+        return StorageError(
+            f"{self.uid} has two states, {' and '.join(map(str, paths))}. Move away the one that "
+            "it did not use last"
+        )
 
     def _record_torn_write(self, size: int) -> None:
         self._torn_bytes = size
 
     @override
-    def _prepare_to_resume(
-        self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
-    ) -> None:
+    def _prepare_to_resume(self, state: DurableState, saves: int) -> None:
         # Rewrite the whole file. The last record of the loaded file, and the file's directory
         # entry, may not have reached the disk yet. Rewriting makes both durable, and also drops a
         # half-written last record.
-        if history is not None:
-            self._history = RecentLinks(self.history_max, HISTORY_BYTES_MAX)
-            self._history.add_decided(history)
         self._rewrite_file(state, saves)
         if self._torn_bytes:
             warn_operator = self.tell
@@ -253,14 +284,10 @@ class LogStorage(FileStorage):
 
     def _can_append(self, save: Save, before: DurableState) -> bool:
         """Return whether *save* can be stored as one more record, instead of a whole new file."""
-        return (
-            # A new format needs a new header, and so a new file.
-            self._format == self.identity.format
-            # A new version of a user's state machine needs a new checkpoint. After a restart, the
-            # old version's code may be gone, so the earlier log entries could not be replayed.
-            and (self.machine.is_built_in or not switches_version(save, before))
-            and is_replayable(save, before)
-        )
+        # A new version of a user's state machine needs a new checkpoint. After a restart, the old
+        # version's code may be gone, so the earlier log entries could not be replayed.
+        needs_checkpoint = not self.machine.is_built_in and switches_version(save, before)
+        return not needs_checkpoint and is_replayable(save, before)
 
     def _is_checkpoint_due(self, saves_size: int) -> bool:
         """Return whether the saves are slow to replay and exceed half the checkpoint's size."""
@@ -271,7 +298,6 @@ class LogStorage(FileStorage):
 
     def _rewrite_file(self, state: DurableState, saves: int) -> None:
         self._write_step(self._begin_next_file(state, saves), float("inf"))
-        self._format = self.identity.format
 
     def _begin_next_file(self, state: DurableState, saves: int) -> _NextFile:
         self._drop_next_file()

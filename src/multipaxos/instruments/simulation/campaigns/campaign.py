@@ -94,7 +94,7 @@ The choices for a run's clients. Each is a pair: the number of client sessions t
 remember (None means all), and the number of clients.
 """
 
-STORAGES = (*["simulated"] * 6, "log", "json")
+STORAGES = (*["simulated"] * 6, "log", "log")
 """
 The choices for a swarm run's storage. The real formats, "log" and "json", are rarer because they
 are slower to simulate.
@@ -264,7 +264,7 @@ class CampaignPlan:
         random_values: dict[str, Any] = {
             "servers": servers,
             "spares": min(max(1, OPERATOR_RUN_HOSTS - servers), SERVERS_MAX - servers),
-            "storage": source.choice("storage", ("log", "log", "log", "json")),
+            "storage": "log",
             "seconds": OPERATOR_RUN_SECONDS,
         }
         overrides: dict[str, Any] = {

@@ -134,13 +134,6 @@ class SimulatedFileSystem:
         """Return *path*, since there are no symbolic links here."""
         return path
 
-    def signature(self, path: Path) -> None:
-        """
-        Return None, where a real file system returns the file's inode, size and mtime.
-
-        Those values serve to detect changes by other programs, which never happen here.
-        """
-
     def read(self, path: Path) -> bytes:
         """Return the content of the file at *path*."""
         return self._find(path).cached

@@ -78,7 +78,6 @@ class SimulatedNode(Server):
                 config=replace(config, settings=replica.settings),
                 uid=server.uid,
                 directory=NO_DIRECTORY,
-                storage="log",
             ),
             replica=replica,
             storage=process.storage,
