@@ -525,7 +525,7 @@ def test_an_http_request_is_cut_off(register_cluster: LiveCluster) -> None:
 
         assert read_until_closed(browser) == b""
     with redis_client(register_cluster, "A") as client:
-        assert client.execute_command("GET") != "stolen"
+        assert client.get("stolen") is None
 
 
 @pytest.mark.parametrize("data", [b"*1000000000\r\n$1\r\n", b"%1000000000\r\n", b"$" * 70_000])

@@ -54,7 +54,7 @@ from multipaxos.trace import printable
 
 Numbered = TypeVar("Numbered", Fault, OperatorStep, Request)
 
-STORAGES = ("simulated", "json", "log")
+STORAGES = ("simulated", "log")
 DEFAULT_CLIENTS = 3
 CLIENTS_MAX = 100
 SESSIONS_MAX = 10_000
@@ -72,11 +72,6 @@ commands would get through.
 """
 LOST_REPLY_PROBABILITIES = (0.001, 0.003, 0.01, 0.02)
 """The choices for the probability that a server's reply to our Redis proxy is lost or delayed."""
-VERSIONS_BEHIND = (0, 0, 0, 0, 0, 1, 2, 3)
-"""
-In a run with Redis clients, the state machine may start at an older version, to test an upgrade.
-These are the choices for how many versions older it is.
-"""
 
 
 class PlanError(MultipaxosError, ValueError):
@@ -116,7 +111,7 @@ class RunPlan:
     bug: str | None = None
     """The name of a deliberate bug to inject into the servers."""
     storage: str = "simulated"
-    """A model of the disk, or one of the real file formats in STORAGES."""
+    """Either "simulated", a model of the disk, or "log", the real storage on a simulated disk."""
     founded: bool = False
     """
     Whether the servers begin with the first log entry, which creates the cluster, already on their
@@ -283,20 +278,6 @@ class RunPlan:
             self.inherited or self.has_redis_clients
         )
         return is_possible and "local-copies" in self.strategies
-
-    @property
-    def first_version(self) -> int | None:
-        """
-        The version of the state machine at the start of a run that tests an upgrade.
-
-        It is None if the run tests no upgrade.
-        """
-        # "service" is the profile with the general mix of Redis commands.
-        is_possible = self.has_redis_clients and self.founded and self.focus == "service"
-        versions_behind = RandomSource(f"{self.seed}/plan").choice("version", VERSIONS_BEHIND)
-        if is_possible and versions_behind:
-            return self.machine.version - versions_behind
-        return None
 
     @property
     def demands_progress(self) -> bool:
