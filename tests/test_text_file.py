@@ -23,7 +23,6 @@ ENCODERS: dict[str, Callable[[str], bytes]] = {
     "with a byte-order mark": lambda text: text.encode("utf-8-sig"),
     "in UTF-16": lambda text: text.encode("utf-16"),
     "in UTF-16, the other way round": lambda text: b"\xfe\xff" + text.encode("utf-16-be"),
-    "in UTF-32": lambda text: text.encode("utf-32"),
     "with the ends of Windows": lambda text: text.replace("\n", "\r\n").encode(),
     "with the ends of old Macs": lambda text: text.replace("\n", "\r").encode(),
     "by gzip": lambda text: gzip.compress(text.encode()),
@@ -73,7 +72,7 @@ def test_a_closed_standard_input_is_reported(monkeypatch: pytest.MonkeyPatch) ->
             "a\ngrößer\n".encode("cp1252"),
             "^line 2: byte 0xF6 is not UTF-8: save the file as UTF-8$",
         ),
-        ("a\nb".encode("utf-16")[:-1], "damaged or cut off"),
+        ("a\nb".encode("utf-16")[:-1], "^line 2: byte 0x62 is not UTF-16"),
         (gzip.compress(TEXT.encode(), mtime=0)[:-9], "compressed, and damaged or cut off"),
         (
             gzip.compress(TEXT.encode(), mtime=0)[:-8] + b"\0" * 8,
@@ -82,8 +81,7 @@ def test_a_closed_standard_input_is_reported(monkeypatch: pytest.MonkeyPatch) ->
         (bz2.compress(TEXT.encode())[:-20] + b"\0" * 20, "compressed, and damaged or cut off"),
         (lzma.compress(TEXT.encode())[:-9], "compressed, and damaged or cut off"),
         (b"\x1f\x8b no gzip", "compressed, and damaged or cut off"),
-        (b"PK\x03\x04...", "compressed with zip: unpack it first"),
-        (b"\x28\xb5\x2f\xfd...", "compressed with zstd: unpack it first"),
+        (b"\x28\xb5\x2f\xfd...", "byte 0xB5 is not UTF-8"),
     ],
 )
 def test_a_file_that_is_not_text_is_refused(
@@ -97,18 +95,18 @@ def test_a_file_that_is_not_text_is_refused(
 
 
 def test_reading_an_endless_file_stops_at_the_limit() -> None:
-    with pytest.raises(TextFileError, match="it has more than 1,000 characters"):
-        read_text(Path("/dev/zero"), length_max=1000)
+    with pytest.raises(TextFileError, match="it has more than 1,000 bytes"):
+        read_text(Path("/dev/zero"), bytes_max=1000)
 
 
 def test_a_small_file_does_not_unpack_to_a_huge_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(text_file, "DECOMPRESSED_CHARACTERS_MAX", 100_000)
+    monkeypatch.setattr(text_file, "DECOMPRESSED_BYTES_MAX", 100_000)
     path = tmp_path / "bomb"
     path.write_bytes(gzip.compress(b"x\n" * 50_001))
 
-    with pytest.raises(TextFileError, match="more than 100,000 characters: unpack it first"):
+    with pytest.raises(TextFileError, match="more than 100,000 bytes: unpack it first"):
         read_text(path)
 
 

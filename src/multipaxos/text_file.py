@@ -1,50 +1,35 @@
-"""
-Reads users' text files, which may have a byte-order mark, be UTF-16 or compressed, or be a pipe.
-
-Commands read every file from a user through this module, and only once: a pipe cannot be read
-again.
-"""
+"""Reads users' text files, which may have a byte-order mark, be compressed, or be a pipe."""
 
 import bz2
-import codecs
 import gzip
 import io
 import lzma
 import os
+import re
 import sys
 import zlib
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from typing import Any
+
+import webencodings
 
 from multipaxos.errors import MultipaxosError
 
 STANDARD_INPUT = Path("-")
 """Names standard input, as in most commands; a file of that name is ``$PWD/-``."""
 
-DECOMPRESSED_CHARACTERS_MAX = 128 * 2**20
+DECOMPRESSED_BYTES_MAX = 128 * 2**20
 """
-The most characters that a compressed file may hold, so that a small file cannot fill the memory.
-Checking a server's event trace of that length takes about 1 GB.
+The most that a compressed file may hold, so that a small file cannot fill the memory. Checking a
+server's event trace of that length takes about 1 GB.
 """
-
-T = TypeVar("T")
 
 _DECOMPRESSORS: Mapping[bytes, Callable[[Any], Any]] = {
     b"\x1f\x8b": gzip.open,
     b"BZh": bz2.open,
     b"\xfd7zXZ\0": lzma.open,
 }
-_UNSUPPORTED_COMPRESSIONS = {b"\x28\xb5\x2f\xfd": "zstd", b"PK\x03\x04": "zip"}
-ENCODINGS = {
-    codecs.BOM_UTF8: "utf-8-sig",
-    codecs.BOM_UTF32_LE: "utf-32",  # Before UTF-16, whose mark it begins with.
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
-"""The encoding that each byte-order mark stands for."""
 
 
 class TextFileError(MultipaxosError, ValueError):
@@ -73,114 +58,69 @@ def error_with_path(path: Path, error: Exception) -> str:
     return f"{path}: {message}"
 
 
-def read_text(path: Path, *, length_max: int | None = None) -> str:
-    """Return all of the file at *path*, read as by :func:`read_lines`."""
-    return "".join(read_lines(path, length_max=length_max))
-
-
-def read_lines(
-    path: Path, *, length_max: int | None = None, size: int | None = None
-) -> Iterator[str]:
+def decode_text(content: bytes) -> str:
     r"""
-    Yield the lines of the text file at *path*; each but perhaps the last one ends with ``\n``.
+    Return the text in *content*, with ``\n`` as its line ending. Raises TextFileError.
 
-    ``-`` is standard input. Files compressed by gzip, bzip2 or xz are unpacked. Of a growing file,
-    only the first *size* bytes are read. Raises TextFileError if the file is not text or has more
-    than *length_max* characters, and OSError if it cannot be read.
+    It is UTF-8, unless a byte-order mark says that it is UTF-16.
     """
-    with _open(path, size) as file:
-        decompress = _match_magic_bytes(file, _DECOMPRESSORS)
-        if decompress is None:
-            yield from _decode_lines(file, length_max)
-            return
-        with decompress(file) as decompressed:
-            try:
-                if length_max is None or length_max > DECOMPRESSED_CHARACTERS_MAX:
-                    yield from _decode_lines(
-                        decompressed, DECOMPRESSED_CHARACTERS_MAX, advice=": unpack it first"
-                    )
-                else:
-                    yield from _decode_lines(decompressed, length_max)
-            except (EOFError, OSError, zlib.error, lzma.LZMAError) as error:
-                if isinstance(error, OSError) and error.errno is not None:
-                    raise  # A disk error, not damaged contents.
-                raise TextFileError(f"it is compressed, and damaged or cut off: {error}") from error
+    text: str
+    try:
+        text, _ = webencodings.decode(content, "utf-8", errors="strict")
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise TextFileError(
+            f"line {line}: byte 0x{error.object[error.start]:02X} is not "
+            f"{error.encoding.upper()}: save the file as UTF-8"
+        ) from None
+    return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def open_with_bom_detection(file: BinaryIO | bytes) -> io.TextIOWrapper:
+def read_text(path: Path, *, bytes_max: int | None = None, size: int = -1) -> str:
     """
-    Return the text in *file*, encoded as its byte-order mark says; without one it is UTF-8.
+    Return the text of the file at *path*, which may be compressed by gzip, bzip2 or xz.
 
-    A byte that cannot be decoded becomes a surrogate.
+    ``-`` is standard input. Of a growing file, only the first *size* bytes are read. Raises
+    TextFileError if the file is not text or has more than *bytes_max* bytes, and OSError if it
+    cannot be read.
     """
-    if isinstance(file, bytes):
-        file = io.BufferedReader(io.BytesIO(file))
-    encoding = _match_magic_bytes(file, ENCODINGS) or "utf-8"
-    return io.TextIOWrapper(file, encoding, errors="surrogateescape")
+    if bytes_max is not None and (size < 0 or size > bytes_max):
+        size = bytes_max + 1  # One more byte shows that the file is too long.
+    content = _read_bytes(path, size)
+    _check_length(content, bytes_max)
+    content = _decompress(content)
+    _check_length(content, bytes_max)
+    return decode_text(content)
 
 
-def standard_input() -> io.BufferedReader:
-    """Return standard input as bytes. Raises TextFileError if it is closed."""
+def read_lines(path: Path, *, bytes_max: int | None = None, size: int = -1) -> Iterator[str]:
+    """Yield the lines of :func:`read_text`, with their line endings."""
+    for line in re.finditer(r".*\n|.+", read_text(path, bytes_max=bytes_max, size=size)):
+        yield line[0]
+
+
+def _read_bytes(path: Path, size: int) -> bytes:
+    if path != STANDARD_INPUT:
+        with path.open("rb") as file:
+            return file.read(size)
     if sys.stdin is None:
         raise TextFileError("standard input is closed")
-    buffer: Any = sys.stdin.buffer
-    # A program may have replaced sys.stdin.
-    return buffer if isinstance(buffer, io.BufferedReader) else io.BufferedReader(buffer)
+    return sys.stdin.buffer.read(size)
 
 
-@contextmanager
-def _open(path: Path, size: int | None) -> Iterator[BinaryIO]:
-    if path == STANDARD_INPUT:
-        yield standard_input()
-        return
-    with path.open("rb") as file:
-        if size is None:
-            yield file
-        else:
-            yield io.BufferedReader(io.BytesIO(file.read(size)))
-
-
-def _match_magic_bytes(file: BinaryIO, by_magic: Mapping[bytes, T]) -> T | None:
-    """Return the value in *by_magic* for the magic bytes that *file* begins with, if any."""
-    assert isinstance(file, io.BufferedReader | gzip.GzipFile | bz2.BZ2File | lzma.LZMAFile)
-    head = file.peek(max(map(len, by_magic)))
-    return next((value for magic, value in by_magic.items() if head.startswith(magic)), None)
-
-
-def _decode_lines(file: BinaryIO, length_max: int | None, *, advice: str = "") -> Iterator[str]:
-    compression = _match_magic_bytes(file, _UNSUPPORTED_COMPRESSIONS)
-    if compression is not None:
-        raise TextFileError(f"it is compressed with {compression}: unpack it first")
-    text = open_with_bom_detection(file)
-    line_number = 0
-    length = 0
+def _decompress(content: bytes) -> bytes:
+    magic = next(filter(content.startswith, _DECOMPRESSORS), None)
+    if magic is None:
+        return content
     try:
-        while True:
-            # One character beyond the limit is enough to detect that the file is too long.
-            read_limit = -1 if length_max is None else length_max - length + 1
-            line = text.readline(read_limit)
-            if not line:
-                break
-            line_number += 1
-            length += len(line)
-            if length_max is not None and length > length_max:
-                raise TextFileError(f"it has more than {length_max:,} characters{advice}")
-            if not line.isascii():
-                _check_decoded(line, line_number)
-            yield line
-    except UnicodeDecodeError as error:
-        raise TextFileError(f"it is damaged or cut off: {error}") from error
-    finally:
-        # Otherwise the wrapper would close the file, which may be standard input.
-        text.detach()
+        with _DECOMPRESSORS[magic](io.BytesIO(content)) as file:
+            content = file.read(DECOMPRESSED_BYTES_MAX + 1)
+    except (EOFError, OSError, zlib.error, lzma.LZMAError) as error:
+        raise TextFileError(f"it is compressed, and damaged or cut off: {error}") from error
+    _check_length(content, DECOMPRESSED_BYTES_MAX, advice=": unpack it first")
+    return content
 
 
-def _check_decoded(line: str, number: int) -> None:
-    try:
-        line.encode()
-    except UnicodeEncodeError as error:
-        # "surrogateescape" stores an undecodable byte in the low bits of a surrogate.
-        byte = ord(line[error.start]) & 0xFF
-        raise TextFileError(
-            f"line {number}: byte 0x{byte:02X} is not UTF-8: save the file as UTF-8"
-        ) from error
+def _check_length(content: bytes, bytes_max: int | None, advice: str = "") -> None:
+    if bytes_max is not None and len(content) > bytes_max:
+        raise TextFileError(f"it has more than {bytes_max:,} bytes{advice}")

@@ -117,7 +117,7 @@ def test_an_endless_script_file_is_refused(monkeypatch: pytest.MonkeyPatch) -> N
     result = run_lab("--script", "/dev/zero")
 
     assert result.exit_code == 2
-    assert result.output == "Error: /dev/zero is not a script: it has more than 1,000 characters.\n"
+    assert result.output == "Error: /dev/zero is not a script: it has more than 1,000 bytes.\n"
 
 
 @pytest.mark.parametrize("text", ["", "no trace\n", '{"kind": "trace"}\n', "[" * 100_000])

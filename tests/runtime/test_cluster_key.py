@@ -56,8 +56,8 @@ def test_a_key_file_is_read_in_any_common_text_format(
         ),
         (f"{NEW_KEY.secret.hex()}\nunsealed\n".encode(), "line 2 of .* is not a key"),
         (f"{NEW_KEY.secret.hex()} {OLD_KEY.secret.hex()}".encode(), "line 1 of .* is not a key"),
-        (bytes(range(128, 256)), "line 1 of .* is not a key"),
-        (b"\xff\xfe\x00", "is damaged or cut off"),
+        (bytes(range(128, 256)), "is not UTF-8"),
+        (b"\xff\xfe\x00", "is not UTF-8, or is cut off"),
     ],
 )
 def test_an_invalid_key_file_gets_a_clear_error(

@@ -1,14 +1,16 @@
 """``multipaxos shell``: execute commands from a prompt or a pipe, like ``redis-cli``."""
 
+import io
 import sys
 from collections.abc import Iterable
+from typing import Any
 
 import click
+import webencodings
 
 from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, client_options
 from multipaxos.cli.framework.entry_point import EXIT_FAILED, BadInputError, error_as_json
 from multipaxos.cli.repl.interpreter import Interpreter
-from multipaxos.text_file import open_with_bom_detection, standard_input
 
 
 @click.command(cls=ClientCommand)
@@ -46,8 +48,13 @@ def shell(targets: TargetServers) -> None:
 def _input_lines() -> Iterable[str]:
     if sys.stdin is None:
         raise BadInputError("Standard input is closed: there are no commands to read.")
-    # Invalid UTF-8 is refused later, with the number of its line.
-    return open_with_bom_detection(standard_input())
+    stdin: Any = sys.stdin.buffer
+    if not isinstance(stdin, io.BufferedReader):  # A program has replaced sys.stdin.
+        stdin = io.BufferedReader(stdin)
+    # Each line runs as soon as it arrives. An invalid byte is refused then, with the line's number.
+    _, encoding = webencodings.decode(stdin.peek(), "utf-8")
+    lines = io.TextIOWrapper(stdin, encoding.name, errors="surrogateescape")
+    return (line.removeprefix("\N{BYTE ORDER MARK}") for line in lines)
 
 
 def _run(interpreter: Interpreter, lines: Iterable[str]) -> int:

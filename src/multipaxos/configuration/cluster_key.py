@@ -19,7 +19,7 @@ from typing import TypeAlias
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.private_file import read_secret_file
-from multipaxos.text_file import open_with_bom_detection
+from multipaxos.text_file import TextFileError, decode_text
 
 KEY_BYTES = 32
 FINGERPRINT_BYTES = 4
@@ -102,9 +102,9 @@ def read_retired(path: Path, setting: str = "cluster_key_file") -> tuple[bytes, 
 def _read_key_file(path: Path, setting: str) -> str:
     content = read_secret_file(path, setting, bytes_max=KEY_FILE_BYTES_MAX)
     try:
-        return open_with_bom_detection(content).read()
-    except UnicodeDecodeError as error:
-        raise ConfigError(f"{setting}: {path} is damaged or cut off") from error
+        return decode_text(content)
+    except TextFileError:
+        raise ConfigError(f"{setting}: {path} is not UTF-8, or is cut off") from None
 
 
 def format_key_file(

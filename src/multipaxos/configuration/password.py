@@ -2,9 +2,10 @@
 
 from pathlib import Path
 
+import webencodings
+
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.private_file import read_secret_file
-from multipaxos.text_file import open_with_bom_detection
 
 PASSWORD_BYTES_MAX = 512
 FILE_BYTES_MAX = 4096
@@ -37,14 +38,14 @@ def read_password(path: Path, key: str) -> str:
     :func:`whitespace_variants`. Error messages never include the file's contents.
     """
     content = read_secret_file(path, key, bytes_max=FILE_BYTES_MAX + 1)
+    text: str
     try:
-        text = open_with_bom_detection(content)
-        text.reconfigure(newline="")
-        line = text.read().removesuffix("\n").removesuffix("\r")
-        password = line.strip(WHITESPACE)
-        size = len(password.encode())
-    except UnicodeError:
+        text, _ = webencodings.decode(content, "utf-8", errors="strict")
+    except UnicodeDecodeError:
         raise ConfigError(f"{key}: {path} is not UTF-8") from None
+    line = text.removesuffix("\n").removesuffix("\r")
+    password = line.strip(WHITESPACE)
+    size = len(password.encode())
     if len(content) > FILE_BYTES_MAX or size > PASSWORD_BYTES_MAX or "\n" in password:
         raise ConfigError(f"{key}: {path} must hold one line of at most {PASSWORD_BYTES_MAX} bytes")
     if not password:

@@ -25,7 +25,7 @@ from multipaxos.configuration.password_hash import is_hash
 from multipaxos.configuration.private_file import read_secret_file
 from multipaxos.configuration.toml_values import read_table
 from multipaxos.machines.keyspace.databases import DATABASES
-from multipaxos.text_file import open_with_bom_detection
+from multipaxos.text_file import TextFileError, decode_text
 
 DEFAULT_USER = "default"
 """The user of a client that names none."""
@@ -126,14 +126,19 @@ def read_text_and_users(path: Path, key: str) -> tuple[str, Users]:
     content = read_secret_file(path, key, bytes_max=FILE_BYTES_MAX + 1)
     if len(content) > FILE_BYTES_MAX:
         raise ConfigError(f"{key}: {path} has more than {FILE_BYTES_MAX} bytes")
+    text = decode_users_file(content, f"{key}: {path}")
     try:
-        text = open_with_bom_detection(content).read()
-        text.encode()  # Raises UnicodeError if the file had undecodable bytes.
         return text, parse_users(text)
-    except UnicodeError:
-        raise ConfigError(f"{key}: {path} is not UTF-8, or is cut off") from None
     except ConfigError as error:
         raise ConfigError(f"{key}: in {path}: {error}") from error
+
+
+def decode_users_file(content: bytes, name: str) -> str:
+    """Return the text in *content*, or raise a ConfigError about the file *name*."""
+    try:
+        return decode_text(content)
+    except TextFileError:
+        raise ConfigError(f"{name} is not UTF-8, or is cut off") from None
 
 
 @lru_cache(maxsize=1)  # Servers read the same file again and again.

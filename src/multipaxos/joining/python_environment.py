@@ -13,7 +13,7 @@ from multipaxos.configuration.address import ConfigError
 UWSGI_FALSE = (b"false", b"off", b"no", b"0")
 LIBRARIES = (
     *("composable_paxos", "click", "hiredis", "immutables", "lupa", "msgspec", "platformdirs"),
-    *("prometheus_client", "pybase64", "tomlkit", "typing_extensions"),
+    *("prometheus_client", "pybase64", "tomlkit", "typing_extensions", "webencodings"),
     *("cryptography", "cffi", "_cffi_backend", "OpenSSL", "service_identity", "pyasn1"),
     *("pyasn1_modules", "rich", "markdown_it", "mdurl", "pygments"),
     *("twisted", "attr", "attrs", "automat", "constantly", "hyperlink", "idna", "incremental"),

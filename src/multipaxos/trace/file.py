@@ -109,7 +109,7 @@ def read_trace(path: Path, *, leaves_out_half_line: bool = False) -> Iterator[Tr
     """
     Yield the validated events of the file at *path*, in order.
 
-    ``-`` is standard input; see :func:`~multipaxos.text_file.read_lines` for encodings and
+    ``-`` is standard input; see :func:`~multipaxos.text_file.read_text` for encodings and
     compression. Raises TraceError, naming the file and line, if the trace is damaged, of another
     version, or ends in a partial line. With *leaves_out_half_line*, such a line is skipped instead.
     Raises OSError if the file cannot be read.

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.text_file import open_with_bom_detection
+from multipaxos.text_file import decode_text
 
 INCLUDE_DEPTH_MAX = 10
 FILE_BYTES_MAX = 64 * 2**20
@@ -88,11 +88,11 @@ def _located_lines(path: Path) -> Iterator[tuple[str, str]]:
             contents = file.read(FILE_BYTES_MAX + 1)
         if len(contents) > FILE_BYTES_MAX:
             raise ConfigError(f"{path} has more than {FILE_BYTES_MAX // 2**20} MiB")
-        lines = open_with_bom_detection(contents).readlines()
+        lines = decode_text(contents).split("\n")
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
     except ValueError as error:
-        raise ConfigError(f"{path} is not a text file") from error
+        raise ConfigError(f"{path} is not a text file: {error}") from error
     origin = ""
     for number, raw_line in enumerate(lines, start=1):
         if "\0" in raw_line:

@@ -179,7 +179,7 @@ def test_a_trace_that_is_too_long_gives_a_clear_error(
 
     monkeypatch.setattr(traces, "EVENTS_MAX", 10**6)
     monkeypatch.setattr(traces, "CHARACTERS_MAX", 1000)
-    with pytest.raises(TraceError, match="more than 1,000 characters"):
+    with pytest.raises(TraceError, match="more than 1,000 bytes"):
         read_and_check([path])
 
 

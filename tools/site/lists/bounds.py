@@ -110,7 +110,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "A compressed input file of a `multipaxos` command: "
-            "<text_file.DECOMPRESSED_CHARACTERS_MAX> bytes after decompression."
+            "<text_file.DECOMPRESSED_BYTES_MAX> bytes after decompression."
         ),
         (
             "The objects with [unknown fields](../objects.md#rolling-deployments) that a typed "

@@ -39,11 +39,11 @@ from multipaxos.configuration import former_servers
 from multipaxos.configuration.advice import shell_quote
 from multipaxos.configuration.certificates import CertificateAndKey, hosts_of, issue, why_untrusted
 from multipaxos.configuration.cluster_key import read_keys
-from multipaxos.configuration.config import Config, load_config, read_config
+from multipaxos.configuration.config import Config, ConfigError, load_config, read_config
 from multipaxos.configuration.pem import read_certificate_and_key, read_certificates
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.configuration.users import read_users
-from multipaxos.text_file import open_with_bom_detection
+from multipaxos.text_file import TextFileError, decode_text
 
 CONFIG_LENGTH_MAX = 2**20
 CHAIN_FILE = chain_record.chain_file_path(Path(file_contents.CONFIG)).name
@@ -434,7 +434,10 @@ class Deployment:
         return {name: self._read(name) for name in names}
 
     def _proxies_text(self) -> str:
-        return open_with_bom_detection(self._read(PROXIES)).read() if self._has(PROXIES) else ""
+        try:
+            return decode_text(self._read(PROXIES)) if self._has(PROXIES) else ""
+        except TextFileError as error:
+            raise ConfigError(f"in {PROXIES}: {error}") from error
 
     def _wheels_in(self, *folders: str) -> Iterator[Path]:
         for name in folders:

@@ -19,6 +19,7 @@ from pathlib import Path, PurePosixPath
 from statistics import median
 from typing import Any
 
+import webencodings
 import yaml
 
 from multipaxos.instruments.course.starter import SERVER_FILE_NAMES, student_sources
@@ -33,7 +34,7 @@ from multipaxos.instruments.course.submissions import (
     strip_copy_suffix,
 )
 from multipaxos.instruments.course.uploads import FileAttribution, latest_upload
-from multipaxos.text_file import open_with_bom_detection
+from multipaxos.text_file import TextFileError, decode_text
 
 LAYOUT_PATTERNS = {
     # Ada Lovelace_1234_assignsubmission_file, then /server.py, _/server.py or _server.py
@@ -435,7 +436,9 @@ def _blackboard_users(attributions: list[FileAttribution]) -> dict[str, str]:
     for attribution in attributions:
         if str(attribution.path) == BLACKBOARD_RECEIPT:
             with suppress(*ZIP_ERRORS):  # Its first line is "Name: Ada Lovelace (ada_l)".
-                line = open_with_bom_detection(attribution.file.read(1000)).readline()
+                # A name in another encoding does no harm: only the user name is needed.
+                text, _ = webencodings.decode(attribution.file.read(1000), "utf-8")
+                line, *_ = re.split(r"[\r\n]", text)
                 user = line.strip().rpartition("(")[2].removesuffix(")")
                 if user and attribution.student.endswith(f"_{user}"):
                     users[attribution.student] = user
@@ -445,8 +448,8 @@ def _blackboard_users(attributions: list[FileAttribution]) -> dict[str, str]:
 def _gradescope_submitters(index: SubmittedFile) -> dict[str, str]:
     """Return each folder's submitters from Gradescope's *index*, whose keys are Ruby symbols."""
     entries: dict[str, Any] = {}
-    with suppress(*ZIP_ERRORS):
-        text = open_with_bom_detection(index.read(INDEX_BYTES_MAX)).read()
+    with suppress(*ZIP_ERRORS, TextFileError):
+        text = decode_text(index.read(INDEX_BYTES_MAX))
         entries = _parse_yaml_mapping(text)
         if not entries:
             # The document is invalid as a whole, so parse each entry's submitters separately.

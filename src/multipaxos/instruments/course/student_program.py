@@ -4,13 +4,14 @@ Finds the program to run among a student's files, and any other versions of it.
 Students begin with starter code: a server file to complete, and a library whose ``run()`` it calls.
 """
 
-import codecs
 import re
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path, PurePosixPath
+
+import webencodings
 
 from multipaxos.instruments.attack.process import CannotStartError
 from multipaxos.instruments.course.starter import (
@@ -70,10 +71,7 @@ def unpack_program(
 
 def _normalized_text(file: Path) -> str:
     """Return the text of *file*, with its encoding and white space normalized."""
-    contents = file.read_bytes()
-    is_utf_16 = contents.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    encoding = "utf-16" if is_utf_16 else "utf-8-sig"
-    text = contents.decode(encoding, errors="replace")
+    text, _ = webencodings.decode(file.read_bytes(), "utf-8", errors="replace")
     return "\n".join(" ".join(line.split()) for line in text.splitlines() if line.strip())
 
 

@@ -115,7 +115,7 @@ def _read_lines(paths: Sequence[Path]) -> Iterator[tuple[Path, list[str]]]:
     for path in paths:
         lines = []
         try:
-            for line in read_lines(path, length_max=CHARACTERS_MAX, size=sizes.get(path)):
+            for line in read_lines(path, bytes_max=CHARACTERS_MAX, size=sizes.get(path, -1)):
                 lines.append(line)
                 events += 1
                 characters += len(line)

@@ -121,7 +121,7 @@ def _find_solutions(paths: Sequence[Path], exercises: Exercises) -> dict[str, st
     solutions: dict[str, str | Assessment] = {}
     for path in sorted(paths, key=lambda path: (path.stem not in exercises, path)):
         try:
-            source = read_text(path, length_max=SOURCE_LENGTH_MAX)
+            source = read_text(path, bytes_max=SOURCE_LENGTH_MAX)
         except (OSError, TextFileError) as error:
             if path.stem in exercises:
                 message = f"{path.name} cannot be read: {error}."

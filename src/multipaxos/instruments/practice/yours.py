@@ -35,7 +35,7 @@ def read_solution(name: str) -> Solution:
     """Return the solution of the exercise *name* in the current folder. Raises SolutionError."""
     path = Path(f"{name}.py")
     try:
-        source = read_text(path, length_max=SOURCE_LENGTH_MAX)
+        source = read_text(path, bytes_max=SOURCE_LENGTH_MAX)
     except OSError as error:
         raise SolutionError(f"{path} cannot be read: {error.strerror}") from error
     except TextFileError as error:

@@ -7,7 +7,6 @@ The first line is the header, the last is a checksum of all the others, and each
 one entry. A backup contains no Paxos votes and no client sessions.
 """
 
-import codecs
 import gzip
 import hashlib
 import sys
@@ -20,6 +19,7 @@ from pathlib import Path
 from typing import IO, Any
 
 import msgspec
+import webencodings
 
 from multipaxos.machines import MACHINES
 from multipaxos.machines.json_values import to_json_value
@@ -27,7 +27,6 @@ from multipaxos.machines.state_machine import State
 from multipaxos.runtime.codec import wire
 from multipaxos.runtime.codec.chunked_json import to_json
 from multipaxos.system.memory import check_memory_to_decode, memory_limit_bytes
-from multipaxos.text_file import ENCODINGS
 
 FORMAT = 1
 """The version of the backup format. A file with a higher version is always refused."""
@@ -247,12 +246,10 @@ def _strip_line_ends(lines: bytes) -> bytes:
 
 def _utf8_chunks(file: IO[bytes]) -> Iterator[bytes]:
     """Yield *file* in chunks of UTF-8, even if a shell or an editor has changed its encoding."""
-    first = file.read(BLOCK_BYTES)
-    chunks = chain((first,), iter(partial(file.read, BLOCK_BYTES), b""))
-    encoding = next((name for bom, name in ENCODINGS.items() if first.startswith(bom)), None)
-    if encoding is None:
-        return chunks
-    return (text.encode() for text in codecs.iterdecode(chunks, encoding, errors="replace"))
+    blocks = iter(partial(file.read, BLOCK_BYTES), b"")
+    # An invalid byte is replaced, so the header or the checksum reports the damage.
+    texts, _ = webencodings.iter_decode(blocks, "utf-8", errors="replace")
+    return (text.encode() for text in texts)
 
 
 def read_header(line: bytes) -> BackupHeader:

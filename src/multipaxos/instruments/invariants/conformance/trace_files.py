@@ -81,7 +81,7 @@ def read_trace_files(paths: Sequence[Path]) -> Sequence[ParsedTrace]:
     """
     sizes = consistent_file_sizes(paths)
     return validate_traces(
-        [parse_trace_file(path, read_lines(path, size=sizes.get(path))) for path in paths]
+        [parse_trace_file(path, read_lines(path, size=sizes.get(path, -1))) for path in paths]
     )
 
 

@@ -11,6 +11,7 @@ from importlib.resources import as_file, files
 from pathlib import Path
 
 import typing_extensions
+import webencodings
 
 import composable_paxos
 import multipaxos
@@ -54,8 +55,8 @@ def write_worker(site: Path) -> str:
 
 
 def _copy_sources(folder: Path) -> None:
-    """Copy the packages that the worker imports: ours, and one pure-Python dependency."""
-    for package in (composable_paxos, multipaxos):
+    """Copy the packages that the worker imports: ours, and two pure-Python dependencies."""
+    for package in (composable_paxos, multipaxos, webencodings):
         root = Path(package.__path__[0])
         shutil.copytree(
             root, folder / root.name, ignore=shutil.ignore_patterns(*COMPILED_FILE_PATTERNS)
