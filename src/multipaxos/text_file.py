@@ -105,7 +105,7 @@ def _read_bytes(path: Path, size: int) -> bytes:
             return file.read(size)
     if sys.stdin is None:
         raise TextFileError("standard input is closed")
-    return sys.stdin.buffer.read(size)
+    return bytes(sys.stdin.buffer.read(size))
 
 
 def _decompress(content: bytes) -> bytes:

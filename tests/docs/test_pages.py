@@ -17,7 +17,7 @@ from multipaxos.composition import (
     strategy_names,
 )
 from multipaxos.configuration.config import ConfigError, read_config
-from multipaxos.configuration.limits import HISTORY_MAX, TABLES
+from multipaxos.configuration.limits import HISTORY_MAX
 from multipaxos.machines.register import Register
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 
@@ -37,8 +37,9 @@ def accepted_keys(table: str = "") -> set[str]:
     with pytest.raises(ConfigError, match="the keys are ") as refused:
         read_config(document, Path(), reads_password=False)
     keys = {table + name for name in str(refused.value).partition("the keys are ")[2].split(", ")}
-    tables = [f"{key}." for key in keys & {*TABLES} - {"servers", "settings"}]
-    return keys.union(*map(accepted_keys, tables)) - {*TABLES}
+    tables = keys & {"options", "history", "limits", "tls"}
+    nested = [accepted_keys(f"{key}.") for key in tables]
+    return keys.union(*nested) - tables - {"servers", "settings"}
 
 
 def test_documented_configuration_keys_match_the_parser() -> None:

@@ -101,11 +101,11 @@ def test_the_validator_names_what_the_host_lacks(
         check_host(read_section(yaml.safe_load(f"{{{SERVERS}, {keys}}}")), "postgresql")
 
 
-@pytest.mark.parametrize("name", ["patroni.yml", "no-suffix", "."])
+@pytest.mark.parametrize("name", ["patroni.yml", "Other.YAML", "."])
 def test_patronis_yaml_is_a_configuration(name: str, tmp_path: Path) -> None:
     """Patroni accepts one file, or a directory in which later files override earlier ones."""
     text = f"scope: main\nmultipaxos:\n  {SERVERS}\n  password: secret\n"
-    for file_name in ("patroni.yml", "no-suffix"):
+    for file_name in ("patroni.yml", "Other.YAML"):
         (tmp_path / file_name).write_text(text)
     (tmp_path / "00.yaml").write_text("multipaxos: {password: old, data_dir: x}")
 
@@ -113,6 +113,19 @@ def test_patronis_yaml_is_a_configuration(name: str, tmp_path: Path) -> None:
 
     assert (list(config.servers), config.client_password) == (["pg1"], "secret")
     assert config.path == tmp_path / name
+
+
+def test_a_file_without_a_suffix_of_yaml_is_read_as_toml(tmp_path: Path) -> None:
+    (tmp_path / "patroni.conf").write_text(f"multipaxos:\n  {SERVERS}\n")
+
+    with pytest.raises(ConfigError, match=r"patroni\.conf is not TOML: .* must end in \.yml"):
+        load_config(tmp_path / "patroni.conf")
+
+
+@pytest.mark.parametrize("key", ["cluster_key_file", "users_file", "tls"])
+def test_a_key_that_secures_the_servers_may_not_be_left_empty(key: str) -> None:
+    with pytest.raises(ConfigError, match=f"{key}.? must be .*, not None"):
+        read_section(yaml.safe_load(f"{{{SERVERS}, {key}: }}"))
 
 
 @pytest.mark.parametrize(

@@ -108,7 +108,7 @@ INVALID_CONFIGS = {
     "a long cluster": (f'cluster = "{"c" * 33}"\n' + SERVER_A, "cluster must be"),
     "no servers": (CLUSTER_LINE, r"\[servers\] must list 1 to 9 servers, not 0"),
     "empty servers": (CLUSTER_LINE + "[servers]\n", r"\[servers\] must list 1 to 9 servers, not 0"),
-    "servers that are a list": (CLUSTER_LINE + "servers = []\n", r"\[servers\] must be a table"),
+    "servers that are a list": (CLUSTER_LINE + "servers = []\n", "servers must be a table"),
     "ten servers": (
         CLUSTER_LINE
         + "".join(
@@ -283,7 +283,7 @@ def test_each_configuration_error_names_the_key(tmp_path: Path, name: str) -> No
 def test_every_duration_is_positive_and_finite(tmp_path: Path, name: str, number: str) -> None:
     path = write_config(tmp_path, f"{CLUSTER_LINE}{SERVER_A}[settings]\n{name} = {number}\n")
 
-    with pytest.raises(ConfigError, match=f"settings.{name} must be above 0 and at most 3600"):
+    with pytest.raises(ConfigError, match=f"{name} must be a number above 0 and at most 3600"):
         load_config(path)
 
 
@@ -293,7 +293,7 @@ def test_an_integer_of_a_thousand_digits_is_refused(tmp_path: Path) -> None:
         tmp_path, f"{CLUSTER_LINE}{SERVER_A}[settings]\nlease_seconds = {'9' * 1000}\n"
     )
 
-    with pytest.raises(ConfigError, match=r"settings\.lease_seconds is too large"):
+    with pytest.raises(ConfigError, match=r"settings\.lease_seconds must be a number above 0"):
         load_config(path)
 
 

@@ -43,7 +43,7 @@ def test_tls_paths_are_relative_to_the_configuration(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "line, expected_error",
     [
-        ("key_file = 7", 'tls.key_file must name a file, as in key_file = "ca.crt", not 7'),
+        ("key_file = 7", "tls.key_file must be the name of a file, in quotes, not 7"),
         ('https = "yes"', "tls.https must be true or false, not 'yes'"),
         ('cert = "a"', "tls.cert is not a known key"),
     ],

@@ -30,39 +30,30 @@ A cluster's servers, addresses and settings: built in, or read from a TOML file.
 """
 
 import tomllib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, fields, replace
-from functools import partial
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from pathlib import Path
 
+from msgspec import UNSET
+from msgspec.structs import asdict
+
 from multipaxos.chain.settings import Membership, Settings
+from multipaxos.configuration import schema
 from multipaxos.configuration.address import Address, ConfigError, parse_address
-from multipaxos.configuration.limits import (
-    HISTORY_MAX,
-    TOP_LEVEL_CONFIG_KEYS,
-    VALUE_BYTES_MAX,
-    is_cluster_name,
-    is_uid,
-)
+from multipaxos.configuration.limits import HISTORY_MAX, is_uid
 from multipaxos.configuration.password import read_password
+from multipaxos.configuration.paths import optional_path
 from multipaxos.configuration.patroni import (
+    SUFFIXES,
     PatroniSection,
-    is_yaml,
-    read_yaml_directory,
+    read_yaml_files,
     section_from_yaml,
 )
-from multipaxos.configuration.server_defaults import ServerDefaults, read_defaults
-from multipaxos.configuration.tls_files import TlsFiles, read_tls
-from multipaxos.configuration.toml_values import (
-    read_boolean,
-    read_integer,
-    read_path,
-    read_rate_error,
-    read_seconds,
-    read_table,
-)
+from multipaxos.configuration.server_defaults import ServerDefaults
+from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.configuration.toml_values import read_table
 from multipaxos.configuration.users import check_user_name
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.text_file import TextFileError, read_text, user_path
@@ -175,8 +166,8 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
     """
     Return the cluster that the TOML file *path* describes; ConfigError says what is wrong.
 
-    *path* may also be Patroni's YAML. If *reads_password* is false, the password file need not
-    exist.
+    A *path* that ends in ``.yml`` or ``.yaml`` is Patroni's YAML, and so is a directory of such
+    files. If *reads_password* is false, the password file need not exist.
     """
     config = load_servers_or_hosts(path, reads_password=reads_password)
     if not config.servers:
@@ -188,16 +179,10 @@ def load_servers_or_hosts(path: Path | str, *, reads_password: bool) -> Config:
     """Like :func:`load_config`, but Patroni's YAML may give only client addresses (``hosts``)."""
     file = user_path(path)
     with _errors_with_path(path):
-        contents = read_yaml_directory(file)
-        if not contents:
-            contents = [read_text(file)]
-            try:
-                return read_config(tomllib.loads(contents[0]), file, reads_password=reads_password)
-            except tomllib.TOMLDecodeError:
-                if not is_yaml(file, contents[0]):
-                    raise
-        section = section_from_yaml(*contents)
-        return config_from_patroni(section, file, reads_password=reads_password)
+        if contents := read_yaml_files(file):
+            section = section_from_yaml(*contents)
+            return config_from_patroni(section, file, reads_password=reads_password)
+        return read_config(tomllib.loads(read_text(file)), file, reads_password=reads_password)
 
 
 def config_from_patroni(
@@ -232,7 +217,12 @@ def _errors_with_path(path: Path | str) -> Iterator[None]:
         raise ConfigError(f"the file {path} is not text: {error}") from error
     except (ValueError, RecursionError) as error:
         # This includes integers with more digits than Python will parse.
-        raise ConfigError(f"the file {path} is not TOML: {error}") from error
+        advice = (
+            ""
+            if Path(path).suffix.lower() in (".toml", *SUFFIXES)
+            else ". The name of a YAML file must end in .yml"
+        )
+        raise ConfigError(f"the file {path} is not TOML: {error}{advice}") from error
     except ConfigError as error:
         raise ConfigError(f"in {path}: {error}") from error
 
@@ -242,33 +232,27 @@ def _errors_with_path(path: Path | str) -> Iterator[None]:
 
 def read_config(document: Mapping[str, object], path: Path, *, reads_password: bool) -> Config:
     """Return the cluster that *document*, the content of the file *path*, describes."""
-    read_table(document, "", TOP_LEVEL_CONFIG_KEYS)
-    history = read_table(document.get("history", {}), "history", ["links_max"])
-    limits = read_table(document.get("limits", {}), "limits", ["value_bytes_max"])
-    user = document.get("client_user")
+    top = read_table(document, "", schema.Document)
+    directory = path.parent
+    password_file = optional_path(top.client_password_file, "client_password_file", directory)
+    password = None
+    if password_file and reads_password:
+        password = read_password(password_file, "client_password_file")
+    user = top.client_user
     return Config(
-        cluster=_read_cluster(document),
-        servers=_read_servers(document),
-        settings=read_settings_table(document.get("settings", {})),
-        history_max=read_integer(
-            history.get("links_max", HISTORY_MAX), "history.links_max", minimum=0
-        ),
-        client_password=_read_password(document, path.parent, reads_password_file=reads_password),
-        value_bytes_max=read_integer(
-            limits.get("value_bytes_max", VALUE_LIMIT_DEFAULT),
-            "limits.value_bytes_max",
-            minimum=1,
-            maximum=VALUE_BYTES_MAX,
-        ),
-        audit_file=read_path(document, "audit_file", path.parent, example="audit.jsonl"),
-        cluster_key_file=read_path(
-            document, "cluster_key_file", path.parent, example="cluster.key"
-        ),
-        tls=read_tls(document, path.parent),
-        users_file=read_path(document, "users_file", path.parent, example="users.toml"),
+        cluster=top.cluster,
+        servers=_read_servers(top.servers),
+        settings=read_settings_table(top.settings),
+        history_max=read_table(top.history, "history", schema.HistoryTable).links_max,
+        client_password=password,
+        value_bytes_max=read_table(top.limits, "limits", schema.LimitsTable).value_bytes_max,
+        audit_file=optional_path(top.audit_file, "audit_file", directory),
+        cluster_key_file=optional_path(top.cluster_key_file, "cluster_key_file", directory),
+        tls=None if top.tls is UNSET else _read_tls(top.tls, directory),
+        users_file=optional_path(top.users_file, "users_file", directory),
         client_user=None if user is None else check_user_name(user, "client_user"),
-        hold_version=read_boolean(document.get("hold_version", False), "hold_version"),
-        options=read_defaults(document, path.parent),
+        hold_version=top.hold_version,
+        options=_read_options(top.options, directory),
         path=path,
     )
 
@@ -282,29 +266,27 @@ def format_server_tables(servers: Iterable[ServerConfig]) -> str:
     return "".join(lines)
 
 
-def _read_password(
-    document: Mapping[str, object], directory: Path, *, reads_password_file: bool
-) -> str | None:
-    key = "client_password_file"
-    path = read_path(document, key, directory, example="password")
-    if path is None or not reads_password_file:
-        return None
-    return read_password(path, key)
+def _read_tls(value: object, directory: Path) -> TlsFiles:
+    names = asdict(read_table(value, "tls", schema.TlsTable))
+    is_https = names.pop("https")
+    paths = {key: optional_path(name, f"tls.{key}", directory) for key, name in names.items()}
+    return TlsFiles(**paths, https=is_https)
 
 
-def _read_cluster(document: Mapping[str, object]) -> str:
-    if "cluster" not in document:
-        raise ConfigError('cluster is missing: name the cluster, as in cluster = "main"')
-    cluster = document["cluster"]
-    if not isinstance(cluster, str) or not is_cluster_name(cluster):
-        raise ConfigError(
-            f"cluster must be 1 to 32 letters, digits, '_', '-' or '.', not {cluster!r}"
-        )
-    return cluster
+def _read_options(value: object, directory: Path) -> ServerDefaults:
+    options = asdict(read_table(value, "options", schema.OptionsTable))
+    options["state_dir"] = optional_path(options["state_dir"], "options.state_dir", directory)
+    if (host := options["listen"]) is not None:
+        try:
+            options["listen"] = str(ip_address(host))
+        except ValueError:
+            raise ConfigError(
+                f"options.listen must be a numeric address, or 0.0.0.0 for all, not {host!r}"
+            ) from None
+    return ServerDefaults(**options)
 
 
-def _read_servers(document: Mapping[str, object]) -> Mapping[str, ServerConfig]:
-    tables = read_table(document.get("servers", {}), "servers")
+def _read_servers(tables: Mapping[str, object]) -> Mapping[str, ServerConfig]:
     if not 1 <= len(tables) <= SERVERS_MAX:
         raise ConfigError(
             f"[servers] must list 1 to {SERVERS_MAX} servers, not {len(tables)}: "
@@ -321,23 +303,11 @@ def _read_server(uid: str, value: object) -> ServerConfig:
         raise ConfigError(
             f"servers.{uid!r} is not a valid server name: use 1 to 16 letters, digits, '_' or '-'"
         )
-    table = read_table(value, f"servers.{uid}", ["peer", "client", "metrics"])
-    peer = _read_address(table, "peer", uid)
-    client = _read_address(table, "client", uid)
-    metrics = None
-    if "metrics" in table:
-        metrics = _read_address(table, "metrics", uid)
-    return ServerConfig(uid=uid, peer=peer, client=client, metrics=metrics)
-
-
-def _read_address(table: Mapping[str, object], name: str, uid: str) -> Address:
-    key = f"servers.{uid}.{name}"
-    if name not in table:
-        raise ConfigError(f'{key} is missing: write {name} = "host:port" below [servers.{uid}]')
-    text = table[name]
-    if not isinstance(text, str):
-        raise ConfigError(f'{key} must be a string "host:port", not {text!r}')
-    return parse_address(text, key)
+    table = asdict(read_table(value, f"servers.{uid}", schema.ServerTable))
+    addresses = {
+        key: parse_address(text, f"servers.{uid}.{key}") for key, text in table.items() if text
+    }
+    return ServerConfig(uid=uid, **addresses)
 
 
 def _refuse_mixed_ip_versions(servers: Mapping[str, ServerConfig]) -> None:
@@ -370,21 +340,9 @@ def _refuse_duplicate_addresses(servers: Mapping[str, ServerConfig]) -> None:
 
 def read_settings_table(table: object) -> Settings:
     """Return the settings in the table ``[settings]``, or raise ConfigError."""
-    field_types = {setting.name: setting.type for setting in fields(Settings)}
-    numbers = {}
-    for name, value in read_table(table, "settings", tuple(field_types)).items():
-        parse = _setting_parser(field_types[name], name)
-        numbers[name] = parse(value, f"settings.{name}")
-    settings = Settings(**numbers)  # type: ignore[arg-type]
+    settings = Settings(**asdict(read_table(table, "settings", schema.SettingsTable)))
     _check_settings(settings)
     return settings
-
-
-def _setting_parser(kind: object, name: str) -> Callable[[object, str], float]:
-    """Return the parser for the setting *name*, whose type is *kind*."""
-    if kind is int:
-        return partial(read_integer, minimum=1)
-    return read_rate_error if name == "clock_rate_error" else read_seconds
 
 
 def _check_settings(settings: Settings) -> None:

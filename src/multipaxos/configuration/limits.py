@@ -15,10 +15,6 @@ VALUE_BYTES_DEFAULT = sizes.VALUE_BYTES_DEFAULT
 HISTORY_MAX = 10_000
 """How many links a server keeps for ``multipaxos history``, by default."""
 
-FILE_KEYS = ("client_password_file", "users_file", "audit_file", "cluster_key_file")
-TABLES = ("servers", "options", "settings", "history", "limits", "tls")
-TOP_LEVEL_CONFIG_KEYS = ("cluster", "client_user", "hold_version", *FILE_KEYS, *TABLES)
-
 END_OF_LINK = 2**53 - 1
 """A watch's position is a link and the index of a change in it. This index follows all changes."""
 

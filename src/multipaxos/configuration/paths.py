@@ -25,3 +25,8 @@ def checked_path(name: Path | str, key: str, directory: Path = Path()) -> Path:
                 "write slashes instead, or double each backslash"
             )
     return path
+
+
+def optional_path(name: str, key: str, directory: Path = Path()) -> Path | None:
+    """Like :func:`checked_path`, but return None if the setting was left out."""
+    return checked_path(name, key, directory) if name else None

@@ -5,16 +5,17 @@ The section says where our servers are, and which of them runs on this host.
 """
 
 import json
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
+
+from msgspec import Meta, defstruct
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.limits import TOP_LEVEL_CONFIG_KEYS
-from multipaxos.configuration.paths import checked_path
-from multipaxos.configuration.toml_values import read_table
+from multipaxos.configuration.paths import checked_path, optional_path
+from multipaxos.configuration.schema import Document
+from multipaxos.configuration.toml_values import Table, Text, read_table
 from multipaxos.configuration.users import check_user_name
 from multipaxos.text_file import read_text
 
@@ -23,9 +24,27 @@ SERVER_SOURCE_KEYS = ("hosts", "servers", "config")
 """The three ways to say where the servers are."""
 TLS_FILES = {"cacert": "ca_file", "cert": "certificate_file", "key": "key_file"}
 """Patroni's names for a client's files, and ours."""
-STRING_KEYS = ("config", "data_dir", "server", "user", "password", *TLS_FILES)
 PATRONI_KEYS = ("namespace", "name", "scope", "loop_wait", "patronictl", "ttl", "retry_timeout")
 """Patroni copies these keys into the section."""
+
+
+class _Section(Table):
+    hosts: Annotated[str | list[str], Meta(description="a list of host:port")] = ""
+    config: Text = ""
+    data_dir: Text = ""
+    server: Text = ""
+    user: Text = ""
+    password: Text = ""
+    cacert: Text = ""
+    cert: Text = ""
+    key: Text = ""
+
+
+_CLUSTER_KEYS = Document.__struct_fields__
+_SectionWithServers: Any = defstruct(
+    "_SectionWithServers", [(key, Any, None) for key in _CLUSTER_KEYS], bases=(_Section,)
+)
+"""A section that lists the servers may have all the keys of a configuration file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,54 +69,38 @@ def parse_section(section: object) -> PatroniSection:
     """Parse *section*, or raise ConfigError."""
     if not isinstance(section, Mapping) or sum(key in section for key in SERVER_SOURCE_KEYS) != 1:
         raise ConfigError(f"the section needs exactly one of {', '.join(SERVER_SOURCE_KEYS)}")
-    options = {key: value for key, value in section.items() if key not in PATRONI_KEYS}
-    known_keys = ["hosts", *STRING_KEYS]
-    if "servers" in options:
-        known_keys += TOP_LEVEL_CONFIG_KEYS
-    read_table(options, "", known_keys)  # Rejects unknown keys.
-    for key in STRING_KEYS:
-        if key in options and not (isinstance(options[key], str) and options[key]):
-            raise ConfigError(f"{key} must be a string: put it in quotes")
-    if "hosts" in options and "data_dir" in options:
+    options = {str(key): value for key, value in section.items() if key not in PATRONI_KEYS}
+    schema = _SectionWithServers if "servers" in options else _Section
+    table = read_table(options, "", schema, has_secrets=True)
+    if "hosts" in options and table.data_dir:
         raise ConfigError("data_dir runs a server here, which needs servers or config, not hosts")
-    if "server" in options and "data_dir" not in options:
+    if table.server and not table.data_dir:
         raise ConfigError("server needs data_dir, the directory for its state")
-    cluster_options = {key: value for key, value in options.items() if key not in STRING_KEYS}
+    cluster_options = {key: value for key, value in options.items() if key in _CLUSTER_KEYS}
     # The round trip through JSON turns all keys into strings, as in TOML.
     document = json.loads(json.dumps(cluster_options, default=str))
-    hosts = _read_hosts(options["hosts"]) if "hosts" in options else None
-    user = check_user_name(options["user"], "user") if "user" in options else None
+    hosts = options.get("hosts")
     tls_files = {
         setting: checked_path(options[key], key)
         for key, setting in TLS_FILES.items()
         if key in options
     }
-    directory = checked_path(options["data_dir"], "data_dir") if "data_dir" in options else None
     return PatroniSection(
-        hosts=hosts,
-        config_file=options.get("config"),
+        hosts=", ".join(hosts) if isinstance(hosts, list) else hosts,
+        config_file=table.config or None,
         document={"cluster": "patroni", **document},
-        user=user,
-        password=options.get("password"),
+        user=check_user_name(table.user, "user") if table.user else None,
+        password=table.password or None,
         tls_files=tls_files,
-        directory=directory,
+        directory=optional_path(table.data_dir, "data_dir"),
     )
 
 
-def _read_hosts(hosts: object) -> str:
-    if not isinstance(hosts, str | list):
-        raise ConfigError(f"hosts must be a list of host:port, not {hosts!r}")
-    return hosts if isinstance(hosts, str) else ", ".join(map(str, hosts))
-
-
-def is_yaml(path: Path, text: str) -> bool:
-    """Return whether *text*, the content of *path*, is meant for Patroni. A pipe has no suffix."""
-    return path.suffix in SUFFIXES or re.search(r"(?m)^multipaxos *:", text) is not None
-
-
-def read_yaml_directory(directory: Path) -> list[str]:
-    """Return the content of the files that Patroni reads if it is given *directory*, in order."""
-    files = sorted(directory.iterdir()) if directory.is_dir() else []
+def read_yaml_files(path: Path) -> list[str]:
+    """Return the content of *path* if it is named like YAML, or of such files in that directory."""
+    if not path.is_dir():
+        return [read_text(path)] if path.suffix.lower() in SUFFIXES else []
+    files = sorted(path.iterdir())
     return [read_text(file) for file in files if file.suffix in SUFFIXES and file.is_file()]
 
 

@@ -1,12 +1,9 @@
 """The TLS settings of a configuration: the paths of its files."""
 
 import os
-from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, Self
-
-from multipaxos.configuration.toml_values import read_boolean, read_path, read_table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,25 +44,8 @@ class TlsFiles:
         return tuple(_file_signature(path) for path in self._paths().values())
 
     def _paths(self) -> dict[str, Path]:
-        values = {key: getattr(self, key) for key in KEYS}
+        values = {field.name: getattr(self, field.name) for field in fields(self)}
         return {key: value for key, value in values.items() if isinstance(value, Path)}
-
-
-KEYS = tuple(field.name for field in fields(TlsFiles))
-HTTPS = "https"
-
-
-def read_tls(document: Mapping[str, object], directory: Path) -> TlsFiles | None:
-    """Return the files in the table ``[tls]``, relative to *directory*; None without the table."""
-    if "tls" not in document:
-        return None
-    table = read_table(document["tls"], "tls", KEYS)
-    is_https = read_boolean(table.get(HTTPS, False), f"tls.{HTTPS}")
-    keys = [key for key in table if key != HTTPS]
-    files: dict[str, Any] = {
-        key: read_path(table, f"tls.{key}", directory, example="ca.crt") for key in keys
-    }
-    return TlsFiles(**files, https=is_https)
 
 
 def _file_signature(path: Path) -> tuple[int, ...] | None:

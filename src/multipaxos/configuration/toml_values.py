@@ -1,79 +1,65 @@
-"""Validates values from a TOML file; errors name the invalid key."""
+"""Checks the tables of a configuration with msgspec; errors name the key and what it must be."""
 
-from collections.abc import Mapping, Sequence
-from pathlib import Path
+import re
+from typing import Annotated, Any, TypeVar
+
+import msgspec
+from msgspec import Meta
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.paths import checked_path
 
 SECONDS_MAX = 3600.0
-RATE_ERROR_LIMIT = 0.5
-"""If clock rates could be off by this fraction, a master could trust only a third of its lease."""
+INTEGER_MAX = 10**9
+
+Flag = Annotated[bool, Meta(description="true or false")]
+Text = Annotated[str, Meta(min_length=1, description="a string in quotes")]
+FileName = Annotated[str, Meta(min_length=1, description="the name of a file, in quotes")]
+Seconds = Annotated[
+    float, Meta(gt=0, le=SECONDS_MAX, description=f"a number above 0 and at most {SECONDS_MAX:g}")
+]
 
 
-def read_table(
-    value: object, key: str, known_keys: Sequence[str] | None = None
-) -> Mapping[str, object]:
-    """Return *value*, which must be a table. If *known_keys* is given, refuse any other key."""
-    if not isinstance(value, dict):
-        raise ConfigError(f"[{key}] must be a table, not {value!r}")
-    for name in value:
-        if known_keys is not None and name not in known_keys:
-            full_key = f"{key}.{name}" if key else name
-            raise ConfigError(
-                f"{full_key} is not a known key; the keys are {', '.join(known_keys)}"
-            )
-    return value
+def whole_number(minimum: int, maximum: int = INTEGER_MAX) -> Meta:
+    """Return the annotation of an integer from *minimum* to *maximum*."""
+    return Meta(ge=minimum, le=maximum, description=f"a whole number from {minimum} to {maximum}")
 
 
-def read_path(table: Mapping[str, object], key: str, directory: Path, example: str) -> Path | None:
-    """Return the file that *key* names in its *table*, relative to *directory*; or None."""
-    short_key = key.rpartition(".")[2]
-    if short_key not in table:
-        return None
-    name = table[short_key]
-    if not isinstance(name, str) or not name:
-        raise ConfigError(f'{key} must name a file, as in {short_key} = "{example}", not {name!r}')
-    return checked_path(name, key, directory)
+class Table(msgspec.Struct, forbid_unknown_fields=True):
+    """
+    The keys of one table. The *description* of each key's type completes "it must be ...".
+
+    Defaults are not checked, so an empty string stands for a key that was left out. A table within
+    a table has the type ``Any``, and is read by a call of its own.
+    """
 
 
-def read_boolean(value: object, key: str) -> bool:
-    """Return *value*, true or false."""
-    if not isinstance(value, bool):
-        raise ConfigError(f"{key} must be true or false, not {value!r}")
-    return value
+T = TypeVar("T", bound=Table)
 
 
-def read_integer(value: object, key: str, *, minimum: int, maximum: int = 10**9) -> int:
-    """Return *value*, an integer from *minimum* to *maximum*."""
-    if not isinstance(value, int) or isinstance(value, bool) or not minimum <= value <= maximum:
-        raise ConfigError(
-            f"{key} must be a whole number from {minimum} to {maximum}, not {value!r}"
-        )
-    return value
-
-
-def read_seconds(value: object, key: str) -> float:
-    """Return *value*, a duration above 0 and at most SECONDS_MAX."""
-    seconds = read_number(value, key)
-    if not 0 < seconds <= SECONDS_MAX:  # This also rejects NaN.
-        raise ConfigError(f"{key} must be above 0 and at most {SECONDS_MAX:g}, not {value!r}")
-    return seconds
-
-
-def read_rate_error(value: object, key: str) -> float:
-    """Return *value*, a clock rate error of at least 0 and below RATE_ERROR_LIMIT."""
-    rate = read_number(value, key)
-    if not 0 <= rate < RATE_ERROR_LIMIT:
-        raise ConfigError(f"{key} must be at least 0 and below {RATE_ERROR_LIMIT}, not {value!r}")
-    return rate
-
-
-def read_number(value: object, key: str) -> float:
-    """Return *value*, a number that a float can hold."""
-    if isinstance(value, bool) or not isinstance(value, int | float):
-        raise ConfigError(f"{key} must be a number, not {value!r}")
+def read_table(value: object, key: str, schema: type[T], *, has_secrets: bool = False) -> T:
+    """Return the table *key*, or raise ConfigError. Errors show no value if it *has_secrets*."""
     try:
-        return float(value)
-    except OverflowError:
-        raise ConfigError(f"{key} is too large") from None
+        return msgspec.convert(value, schema)
+    except msgspec.ValidationError as error:
+        raise ConfigError(_explain(error, value, key, schema, has_secrets=has_secrets)) from None
+
+
+def _explain(
+    error: msgspec.ValidationError, table: Any, key: str, schema: type[Table], *, has_secrets: bool
+) -> str:
+    """Say what msgspec has found, in the terms of a configuration file."""
+    prefix = f"{key}." if key else ""
+    types = {field.name: field.type for field in msgspec.structs.fields(schema)}
+    if match := re.fullmatch(r"(?s)Object contains unknown field `(.*)`", str(error)):
+        return f"{prefix}{match[1]} is not a known key; the keys are {', '.join(types)}"
+    if match := re.fullmatch(r"Object missing required field `(\w+)`", str(error)):
+        return f"{prefix}{match[1]} is missing: it must be {_describe(types[match[1]])}"
+    if match := re.search(r" - at `\$\.(\w+)[^`]*`$", str(error)):
+        message, value = f"{prefix}{match[1]} must be {_describe(types[match[1]])}", table[match[1]]
+    else:
+        message, value = f"[{key}] must be a table", table
+    return message if has_secrets else f"{message}, not {value!r}"
+
+
+def _describe(annotated: Any) -> str:
+    return str(annotated.__metadata__[-1].description)

@@ -14,16 +14,18 @@ import json
 import re
 import tomllib
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field
 from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Annotated, Any, Literal, TypeAlias
+
+from msgspec import Meta
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.password_hash import is_hash
 from multipaxos.configuration.private_file import read_secret_file
-from multipaxos.configuration.toml_values import read_table
+from multipaxos.configuration.toml_values import Flag, Table, read_table
 from multipaxos.machines.keyspace.databases import DATABASES
 from multipaxos.text_file import TextFileError, decode_text
 
@@ -55,6 +57,25 @@ class User:
 
 Users: TypeAlias = Mapping[str, User]
 """Users by name."""
+
+_Strings = Annotated[tuple[str, ...], Meta(description='a list of strings, as in ["..."]')]
+_Databases = Annotated[
+    Literal["*"] | tuple[Literal["*"] | Annotated[int, Meta(ge=0, lt=len(DATABASES))], ...],
+    Meta(description='a list of numbers from 0 to 15, as in [0, 1], or "*" for all'),
+]
+
+
+class _UsersFile(Table):
+    users: Any = None
+
+
+class _UserTable(Table):
+    passwords: _Strings = ()
+    certificates: _Strings = ()
+    read: _Strings = ()
+    write: _Strings = ()
+    databases: _Databases = (0,)
+    admin: Flag = False
 
 
 def is_user_name(text: str) -> bool:
@@ -145,10 +166,9 @@ def decode_users_file(content: bytes, name: str) -> str:
 def parse_users(text: str) -> Users:
     """Return the users in *text*, or raise ConfigError."""
     try:
-        document = read_table(tomllib.loads(text), "", ["users"])
+        tables = read_table(tomllib.loads(text), "", _UsersFile).users
     except (ValueError, RecursionError) as error:
         raise ConfigError(f"this is not TOML: {error}") from error
-    tables = document.get("users")
     if not isinstance(tables, dict):
         # A file is empty for a moment while it is copied, and must not revoke everybody then.
         raise ConfigError("there is no table [users.NAME]: add one with 'multipaxos users'")
@@ -164,41 +184,21 @@ def parse_users(text: str) -> Users:
     return users
 
 
-def _read_user(name: str, table: object) -> User:
+def _read_user(name: str, value: object) -> User:
     key = f"users.{name}"
-    if not isinstance(table, dict):
-        raise ConfigError(f"{key} must be a table: write [{key}] above its passwords and rights")
-    read_table(table, key, [item.name for item in fields(User)])
-
-    def read_strings(field_name: str) -> tuple[str, ...]:
-        value = table.get(field_name, [])
-        if not (isinstance(value, list) and all(isinstance(item, str) for item in value)):
-            raise ConfigError(
-                f'{key}.{field_name} must be a list of strings, as in {field_name} = ["..."]'
-            )
-        return tuple(value)
-
-    if not all(map(is_hash, read_strings("passwords"))):
+    table = read_table(value, key, _UserTable, has_secrets=True)
+    if not all(map(is_hash, table.passwords)):
         raise ConfigError(f"{key}.passwords must hold hashes that 'multipaxos users' has made")
-    admin = table.get("admin", False)
-    if not isinstance(admin, bool):
-        raise ConfigError(f"{key}.admin must be true or false, not {admin!r}")
+    if "*" in table.databases and len(table.databases) > 1:
+        raise ConfigError(f'{key}.databases must be either numbers or "*"')
     return User(
-        passwords=read_strings("passwords"),
-        certificates=read_strings("certificates"),
-        read=tuple(parse_prefix(item, f"{key}.read") for item in read_strings("read")),
-        write=tuple(parse_prefix(item, f"{key}.write") for item in read_strings("write")),
-        databases=_read_databases(table.get("databases", [0]), f"{key}.databases"),
-        admin=admin,
+        passwords=table.passwords,
+        certificates=table.certificates,
+        read=tuple(parse_prefix(item, f"{key}.read") for item in table.read),
+        write=tuple(parse_prefix(item, f"{key}.write") for item in table.write),
+        databases=tuple(n for n in DATABASES if "*" in table.databases or n in table.databases),
+        admin=table.admin,
     )
-
-
-def _read_databases(value: object, key: str) -> tuple[int, ...]:
-    if value in ("*", ["*"]):
-        return tuple(DATABASES)
-    if not (isinstance(value, list) and all(type(n) is int and n in DATABASES for n in value)):
-        raise ConfigError(f'{key} must list numbers from 0 to 15, as in [0, 1], or be "*" for all')
-    return tuple(sorted({*value}))
 
 
 # ------------------------------------------------------------------------------------------ writing

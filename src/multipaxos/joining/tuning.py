@@ -9,16 +9,22 @@ import json
 import re
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import fields
+from typing import Any
 
-from multipaxos.chain.settings import Settings
+from msgspec import defstruct
+
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import read_settings_table
-from multipaxos.configuration.server_defaults import TRANSPORTS
-from multipaxos.configuration.toml_values import read_boolean, read_table
+from multipaxos.configuration.schema import SettingsTable, Transport
+from multipaxos.configuration.toml_values import Flag, read_table
 
 LEASE_READS = "lease_reads"
 TRANSPORT = "transport"
+_TuningTable: Any = defstruct(
+    "_TuningTable",
+    [(LEASE_READS, Flag, True), (TRANSPORT, Transport, "auto")],
+    bases=(SettingsTable,),
+)
 
 
 def read_tuning(argument: object, source_name: str) -> dict[str, float | str]:
@@ -29,18 +35,11 @@ def read_tuning(argument: object, source_name: str) -> dict[str, float | str]:
             f'{source_name} must be a dict, or a string like "lease_seconds=2, lease_reads=false" '
             f"in which each value is a plain number, true or false, not {argument!r}"
         )
-    setting_names = [field.name for field in fields(Settings)]
     try:
-        read_table(dict(table), "settings", [*setting_names, LEASE_READS, TRANSPORT])
-        read_boolean(table.get(LEASE_READS, True), f"settings.{LEASE_READS}")
+        read_table(dict(table), "settings", _TuningTable)
         read_settings_table(config_file_settings(table))
     except ConfigError as error:
         raise ConfigError(f"{source_name} is invalid: {error}") from None
-    transport = table.get(TRANSPORT, "auto")
-    if transport not in TRANSPORTS:
-        raise ConfigError(
-            f"{source_name} is invalid: transport must be auto or tcp, not {transport!r}"
-        )
     return dict(sorted(table.items()))
 
 

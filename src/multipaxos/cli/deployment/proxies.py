@@ -1,15 +1,17 @@
 """Reads and edits ``proxies.toml``, in which ``setup`` lists the hosts that serve clients."""
 
-import re
 import tomllib
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, fields
-from typing import TypeAlias
+from dataclasses import asdict, dataclass
+from typing import Annotated, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
 
 from multipaxos.cli.framework.toml_edits import edit_toml
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.limits import is_uid
-from multipaxos.configuration.toml_values import read_table
+from multipaxos.configuration.toml_values import Table, read_table
 
 PROXIES = "proxies.toml"
 HEADING = "# The hosts that get a proxy. listen and metrics are options of 'multipaxos proxy'.\n"
@@ -40,6 +42,23 @@ class ProxyHost:
 Proxies: TypeAlias = Mapping[str, ProxyHost]
 """Proxies by name."""
 
+# These values go into a systemd unit and to ssh without escaping.
+_Address = Annotated[
+    str, Meta(pattern=r"(?a)\A[\w/\[:][\w./:\[\]-]*\Z", description="an address, without spaces")
+]
+_Role = Annotated[
+    Literal["proxy", "valkey", "forwarder"], Meta(description=f"one of {', '.join(ROLES)}")
+]
+_Reads = Annotated[Literal["confirmed", "lease"], Meta(description="confirmed or lease")]
+
+
+class _ProxyTable(Table):
+    host: _Address
+    listen: _Address
+    metrics: _Address
+    role: _Role = "proxy"
+    reads: _Reads = "confirmed"
+
 
 def parse_proxies(text: str) -> Proxies:
     """Return the proxies in *text*, or raise ConfigError."""
@@ -67,14 +86,4 @@ def with_proxies(text: str, proxies: Proxies) -> str:
 def _parse_proxy(value: object, name: str) -> ProxyHost:
     if not is_uid(name):
         raise ConfigError(f"{name!r} is not a name of 1 to 16 letters, digits, '_' or '-'")
-    keys = [field.name for field in fields(ProxyHost)]
-    table = {**DEFAULTS, **read_table(value, name, keys)}
-    if table["role"] not in ROLES:
-        raise ConfigError(f"{name}.role must be one of {', '.join(ROLES)}")
-    if table["reads"] not in (CONFIRMED_READS, LEASE_READS):
-        raise ConfigError(f"{name}.reads must be {CONFIRMED_READS} or {LEASE_READS}")
-    for key in keys:
-        # The values go into a systemd unit and to ssh without escaping.
-        if not re.fullmatch(r"[\w/\[:][\w./:\[\]-]*", str(table.get(key, "")), re.ASCII):
-            raise ConfigError(f"{name}.{key} must be an address, without spaces")
-    return ProxyHost(**{key: str(table[key]) for key in keys})
+    return ProxyHost(**msgspec.structs.asdict(read_table(value, name, _ProxyTable)))

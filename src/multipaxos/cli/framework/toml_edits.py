@@ -1,4 +1,9 @@
-"""Edits TOML files that people also edit by hand, keeping their comments and layout."""
+"""
+Edits TOML files that people also edit by hand, keeping their comments and layout.
+
+tomlkit makes the edits. It counts the comment above a heading as part of the table before it, so
+the code here keeps such a comment from being deleted with that table, or moved from its heading.
+"""
 
 import tomllib
 from collections.abc import Sequence
@@ -29,7 +34,9 @@ def edit_toml(text: str, keys: Sequence[str], value: object) -> str:
     with suppress(TOMLKitError, tomllib.TOMLDecodeError):
         if value is None:
             del table[key]
-            text = _delete_key(text, keys)
+            document = tomlkit.parse(text)
+            _remove(document, keys)
+            text = document.as_string()
             if not table and parent_keys:
                 # A table without a heading of its own vanishes with its last key.
                 text = edit_toml(text, parent_keys, {})
@@ -77,9 +84,8 @@ def _set_key(text: str, keys: Sequence[str], value: object) -> str:
     document = tomlkit.parse(text)
     table = _table_at(document, keys[:-1])
     comments = _pop_last_comments(table) if isinstance(table, Table) else ""
-    old_value = table.get(keys[-1]) if isinstance(value, list) else None
-    if isinstance(value, list) and isinstance(old_value, Array):
-        _change_items(old_value, value)
+    if isinstance(value, list) and isinstance(table.get(keys[-1]), Array):
+        _change_items(table[keys[-1]], value)
     else:
         table[keys[-1]] = value
     if comments:
@@ -97,12 +103,6 @@ def _change_items(array: Array, items: list[Any]) -> None:
             array.insert(index, item)
     while len(array) > len(items):
         del array[len(items)]
-
-
-def _delete_key(text: str, keys: Sequence[str]) -> str:
-    document = tomlkit.parse(text)
-    _remove(document, keys)
-    return document.as_string()
 
 
 def _remove(container: Container, keys: Sequence[str]) -> None:
