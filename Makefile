@@ -33,7 +33,7 @@ bench: runtime-venv  ### run a short benchmark of three servers; ARGS="--failove
 	@$(BIN)/multipaxos bench --seconds 2 --warm-up 0.5 $(ARGS)
 
 failover: test-venv  ## start three PostgreSQL servers under Patroni, kill the primary, and count the rows
-	@$(BIN)/python tools/patroni/failover.py
+	@$(BIN)/python -m tools.patroni.failover
 
 celery: test-venv  ## count Celery's tasks through a killed master, and a Django project's through an outage and killed replicas
 	@$(BIN)/python -m tools.celery.failover

@@ -23,9 +23,10 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from benchmarks.rivals import report
 from benchmarks.rivals.cases import CASES, Case
 from benchmarks.rivals.etcd import Etcd, build_load
-from benchmarks.rivals.network import added_latency, enter_network_namespace
 from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.system import System, running, scratch_directory
+from harness.latency import added_latency
+from harness.network import enter_private_network
 
 from multipaxos.instruments.bench.measurement import Measurement
 from multipaxos.instruments.bench.plan import LoadPlan
@@ -140,7 +141,7 @@ def main(
 ) -> None:
     """Measure each load at each round trip."""
     if any(round_trips_ms):
-        enter_network_namespace()
+        enter_private_network()
     comparison = Comparison([CASES[name] for name in loads], seconds, repeat)
     with scratch_directory() as directory:
         load_program = build_load(directory)

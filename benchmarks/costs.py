@@ -34,7 +34,6 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from benchmarks.rivals import idle_application, report
 from benchmarks.rivals.etcd import Etcd
 from benchmarks.rivals.hosts import Host, bridged_hosts
-from benchmarks.rivals.network import enter_network_namespace
 from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.system import (
     BenchmarkError,
@@ -45,6 +44,7 @@ from benchmarks.rivals.system import (
 )
 from benchmarks.valkey_costs import megabytes_of
 from harness.live.programs import Processes, try_command, wait_for
+from harness.network import enter_private_network
 
 from multipaxos import join, redis_url
 from multipaxos.instruments.bench.host import read_process_usage
@@ -344,7 +344,7 @@ def main(mib: int, seconds: float, replicas: int, *, rewrites: bool) -> None:
     require("redis-server", package="redis-server")
     require("etcd", package="etcd-server")
     require("nsenter", package="util-linux")
-    enter_network_namespace()
+    enter_private_network()
     logging.getLogger("multipaxos").setLevel(logging.ERROR)  # It warns that we are only a client.
     load_average, *_ = os.getloadavg()
     with bridged_hosts(replicas) as hosts:

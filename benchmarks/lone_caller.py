@@ -30,9 +30,8 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from benchmarks.costs import kill_background_processes
 from benchmarks.rivals import lone_calls, report
 from benchmarks.rivals.etcd import Etcd
-from benchmarks.rivals.hosts import Host, added_distance, bridged_hosts
+from benchmarks.rivals.hosts import Host, bridged_hosts
 from benchmarks.rivals.lone_calls import CACHE_HIT, CACHE_SET, CHANGE, LOCK, WRITE
-from benchmarks.rivals.network import enter_network_namespace
 from benchmarks.rivals.system import (
     LOOPBACK,
     BenchmarkError,
@@ -42,6 +41,7 @@ from benchmarks.rivals.system import (
     scratch_directory,
 )
 from harness.live.programs import Processes, try_command, wait_for
+from harness.network import enter_private_network
 
 from multipaxos.instruments.cli.server_harness import free_ports
 
@@ -292,11 +292,11 @@ def find_versions() -> dict[str, str]:
 def main(bursts: int, other_python: str | None, *, rewrites: bool) -> None:
     """Measure on loopback, and then between three hosts."""
     versions = find_versions()
-    enter_network_namespace()
+    enter_private_network()
     load_average, *_ = os.getloadavg()
-    this_host = Host(LOOPBACK, os.getpid())
+    this_host = Host(LOOPBACK)
     results = {"loopback": compare_calls([this_host] * SERVERS, bursts, other_python)}
-    with bridged_hosts(SERVERS) as hosts, added_distance(hosts, ROUND_TRIP_SECONDS):
+    with bridged_hosts(SERVERS, round_trip_seconds=ROUND_TRIP_SECONDS) as hosts:
         results[DISTANT] = compare_calls(hosts, bursts, other_python)
         caches = compare_caches(hosts, bursts)
     method = (

@@ -42,10 +42,11 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from benchmarks.proxy_cost import running_proxy
 from benchmarks.rivals import report
 from benchmarks.rivals.etcd import Etcd
-from benchmarks.rivals.network import added_latency, enter_network_namespace, limit_rate
 from benchmarks.rivals.ours import MultipaxosSystem
-from benchmarks.rivals.slow_disk import slow_syncs
 from benchmarks.rivals.system import LOOPBACK, BenchmarkError, running, scratch_directory
+from harness.latency import added_latency, limit_rate
+from harness.network import enter_private_network
+from harness.slow_disk import slow_syncs
 
 from multipaxos import ClientError, connect, connect_async
 from multipaxos.instruments.cli.server_harness import PROGRAM
@@ -401,7 +402,7 @@ def main(
 ) -> None:
     """Measure each row on new clusters."""
     if row_number is not None:
-        enter_network_namespace()
+        enter_private_network()
         click.echo(json.dumps(asyncio.run(ROWS[row_number].measure(seconds))))
         return
     if beside and not (beside / "multipaxos").is_dir():

@@ -30,9 +30,10 @@ import click
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals.cases import CASES, Case
-from benchmarks.rivals.network import added_latency, enter_network_namespace
 from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.system import BenchmarkError, running
+from harness.latency import added_latency
+from harness.network import enter_private_network
 
 from multipaxos.instruments.bench.requests import RequestBatch, generate_batches
 
@@ -197,7 +198,7 @@ def main() -> None:
     options = parser.parse_args()
     starts: dict[Case, list[list[Turn]]] = {LOADS[name]: [] for name in options.load or ["one"]}
     if options.round_trip:
-        enter_network_namespace()
+        enter_private_network()
     with added_latency(options.round_trip / 1000) if options.round_trip else nullcontext():
         for _ in range(options.starts):
             with running_clusters(options.clusters, is_distant=options.round_trip > 0) as systems:

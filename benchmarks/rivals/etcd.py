@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from benchmarks.rivals.hosts import Host
-from benchmarks.rivals.network import FAR, NEAR
 from benchmarks.rivals.system import (
     LOOPBACK,
     START_SECONDS_MAX,
@@ -20,6 +19,7 @@ from benchmarks.rivals.system import (
     output_of,
     require,
 )
+from harness.latency import FAR, NEAR
 from typing_extensions import override
 
 from multipaxos.instruments.bench.child_process import LoadProcess
@@ -47,7 +47,7 @@ class Etcd(SubprocessSystem):
         """
         Prepare three servers on loopback, or one on each of three *hosts*.
 
-        If *is_distant*, peer traffic takes the delayed route from FAR to NEAR in network.py.
+        If *is_distant*, peer traffic takes the delayed route from FAR to NEAR in harness.latency.
         """
         require("etcd", package="etcd-server")
         super().__init__(directory)

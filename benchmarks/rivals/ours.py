@@ -5,8 +5,8 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import ClassVar
 
-from benchmarks.rivals.network import FAR
 from benchmarks.rivals.system import LOOPBACK, System
+from harness.latency import FAR
 from typing_extensions import override
 
 from multipaxos.configuration import users

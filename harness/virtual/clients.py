@@ -1,13 +1,10 @@
 """A Redis client without a socket, for servers that run in the test's process in virtual time."""
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
 
 import hiredis
 from twisted.internet.address import IPv4Address
-
-if TYPE_CHECKING:
-    from harness.virtual.cluster import Cluster
 
 CLIENT_HOST = "10.0.0.5"
 """Where clients are, unless a test names another host."""
@@ -91,11 +88,20 @@ class FakeTransport:
         return written
 
 
+class RunningCluster(Protocol):
+    """What a client needs of its cluster."""
+
+    repeating_clients: list["Client"]
+
+    def run_until(self, condition: Callable[[], object], /) -> object:
+        """Let virtual time pass until *condition* holds."""
+
+
 class Client:
     """One connection. Replies are decoded to ``str``, and errors begin with a dash."""
 
     def __init__(
-        self, cluster: "Cluster", port: Any, *commands: str, host: str = CLIENT_HOST
+        self, cluster: RunningCluster, port: Any, *commands: str, host: str = CLIENT_HOST
     ) -> None:
         """Connect from *host* to the *port* of a server or a proxy, and send *commands*."""
         self.cluster = cluster

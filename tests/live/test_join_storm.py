@@ -11,9 +11,10 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
+from harness.network import why_namespaces_unavailable
+from harness.writes import ViolationError
 from tools.join_storm.faults import FAULTS
-from tools.join_storm.hosts import why_namespaces_unavailable
-from tools.join_storm.load import ViolationError, check_leader_log, check_receipts
+from tools.join_storm.load import check_leader_log, check_receipts
 from tools.join_storm.storm import Storm, running_storm
 
 pytestmark = pytest.mark.live

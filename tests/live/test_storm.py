@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 from harness.live.cluster import UIDS
+from harness.writes import ViolationError
 from tools.storm import faults
-from tools.storm.cluster import StormCluster, ViolationError
+from tools.storm.cluster import StormCluster
 from tools.storm.load import LIST_KEY, Load
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.

@@ -8,8 +8,9 @@ A "cut" fault partitions the primary from the Paxos cluster, and a "freeze" faul
 from pathlib import Path
 
 import pytest
+from harness.writes import ViolationError
 from tests.live import test_valkey
-from tools.valkey_storm.storm import Storm, ViolationError, running_storm
+from tools.valkey_storm.storm import Storm, running_storm
 
 pytestmark = test_valkey.pytestmark
 ATTEMPTS = 8
@@ -43,6 +44,6 @@ def test_the_checker_finds_each_injected_bug(tmp_path: Path, bug: str, fault: st
 
     with (
         running_storm(tmp_path, rate=60, seed=1, bug=bug) as storm,
-        pytest.raises(ViolationError, match="lost write or stale read"),
+        pytest.raises(ViolationError, match="a write is lost"),
     ):
         inject_faults(storm)

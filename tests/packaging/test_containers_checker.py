@@ -33,10 +33,10 @@ def calls(*counts: int | None) -> list[Call]:
         ((1, 2, 3), 2, "lost"),
         ((1,), None, "lost"),
         ((1, None, 1), 1, "lost"),
-        ((2,), 2, "doubled"),
-        ((1, 3, 4), 4, "doubled"),
-        ((1, None, 4), 4, "doubled"),
-        ((1, 2), 4, "doubled"),
+        ((2,), 2, "applied twice"),
+        ((1, 3, 4), 4, "applied twice"),
+        ((1, None, 4), 4, "applied twice"),
+        ((1, 2), 4, "applied twice"),
     ],
 )
 def test_a_lost_or_doubled_write_is_found(

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from harness.writes import Count, ViolationError
 from tools.containers.failure import ScenarioError
 
 
@@ -51,24 +52,25 @@ def check_writes(calls: Iterable[Call], stored: Mapping[str, int], *, read_at: f
     The read of the *stored* counters began at *read_at*. The *calls* must reach beyond its end.
     """
     for key, writer_calls in _by_writer(calls).items():
-        number = count = least = 0
+        count = Count(key)
+        number = least_stored = 0
         for call in writer_calls:
+            count.most += call.number - number  # The reports of some calls may be missing.
+            number = call.number
             if call.count is not None:
-                _check_count(key, call.count, least=count + 1, most=count + call.number - number)
-                number = call.number
-                count = call.count
+                _observe(count, call.count, least=count.least + 1, source="an increment")
+                count.most = call.count  # An earlier call can no longer take effect.
                 if call.at < read_at:
-                    least = count
-        # A writer may have been killed during one more call.
-        most = count + writer_calls[-1].number - number + 1
-        _check_count(key, stored.get(key, 0), least=least, most=most)
+                    least_stored = call.count
+        count.begin_write()  # A writer may have been killed during one more call.
+        _observe(count, stored.get(key, 0), least=least_stored, source="the last read")
 
 
 def check_none_lost(calls: Iterable[Call], stored: Mapping[str, int]) -> None:
     """Raise ScenarioError unless the *stored* counters include all acknowledged *calls*."""
     for call in calls:
         if (count := stored.get(call.key, 0)) < (call.count or 0):
-            raise ScenarioError(f"a write was lost: {call.key} is {count}, and was {call.count}")
+            raise ScenarioError(f"a write is lost: {call.key} is {count}, and was {call.count}")
 
 
 def measure(calls: Iterable[Call], *, since: float) -> Measurement:
@@ -101,8 +103,8 @@ def _by_writer(calls: Iterable[Call]) -> dict[str, list[Call]]:
     return writers
 
 
-def _check_count(key: str, count: int, *, least: int, most: int) -> None:
-    if count < least:
-        raise ScenarioError(f"a write was lost: {key} is {count}, and must be at least {least}")
-    if count > most:
-        raise ScenarioError(f"a write was doubled: {key} is {count}, and must be at most {most}")
+def _observe(count: Count, number: int, *, least: int, source: str) -> None:
+    try:
+        count.observe(number, least=least, source=source)
+    except ViolationError as violation:
+        raise ScenarioError(violation) from None

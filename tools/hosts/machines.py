@@ -4,18 +4,17 @@ Debian test machines under systemd-nspawn: an operator's workstation, and the ho
 Each has its own network namespace. They share a bridge, and have no route to anything else.
 """
 
-import os
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
 import time
 import zlib
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+
+from harness.network import Network
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 OPERATOR = "operator"
@@ -91,18 +90,23 @@ class Machine:
         return f"10.0.0.{NUMBERS[self.name]}"
 
     @property
-    def namespace(self) -> str:
-        """The name of its network namespace."""
-        return f"hosts-{zlib.crc32(bytes(self.folder)):08x}-{self.name}"
+    def network(self) -> Network:
+        """The network of all machines in its folder. A reboot of the real one clears it."""
+        return Network(Path("/run", f"hosts-{zlib.crc32(bytes(self.folder)):08x}"))
+
+    @property
+    def unique_name(self) -> str:
+        """Its name for systemd-nspawn, and the name of its control group."""
+        return f"{self.network.folder.name}-{self.name}"
 
     @property
     def is_on(self) -> bool:
         """Whether it is switched on."""
-        return Path("/run/netns", self.namespace).exists()
+        return self.name in self.network.names()
 
     def ssh(self, *options: str) -> list[str]:
         """Return the ssh command that logs in to the machine from its own network namespace."""
-        arguments = ["ip", "netns", "exec", self.namespace, "ssh", "-q", "-F", "none", *options]
+        arguments = [*self.network.enter(self.name), "ssh", "-q", "-F", "none", *options]
         arguments += ["-i", str(self.folder / "image/root/.ssh/id_ed25519")]
         arguments += ["-o", f"UserKnownHostsFile={self.folder}/image/root/.ssh/known_hosts"]
         return [*arguments, "-o", "StrictHostKeyChecking=accept-new", "root@127.0.0.1"]
@@ -118,15 +122,16 @@ class Machine:
         )
 
     def switch_on(self) -> None:
-        """Boot it, unless it is on. The operator's machine has the bridge, and must be first."""
+        """Boot it, unless it is on."""
         if self.is_on:
             return
         if not self.root.exists():
             self._install()
-        self._connect()
+        mac_address = f"02:00:00:00:00:{NUMBERS[self.name]:02x}"
+        self.network.add(self.name, f"{self.address}/24", mac_address=mac_address)
         boot = ["systemd-nspawn", "--boot", "--register=no", "--keep-unit", "--console=passive"]
-        boot += [f"--directory={self.root}", f"--machine={self.namespace}", "--resolv-conf=off"]
-        boot += [f"--network-namespace-path=/run/netns/{self.namespace}", "--link-journal=no"]
+        boot += [f"--directory={self.root}", f"--machine={self.unique_name}", "--resolv-conf=off"]
+        boot += [f"--network-namespace-path={self.network.path(self.name)}", "--link-journal=no"]
         if self.name == OPERATOR:
             boot += [f"--bind-ro={self.folder}/wheels:/srv/wheels"]
         # Each systemd needs its own control group. Exit code 133 asks for a reboot.
@@ -140,21 +145,18 @@ class Machine:
         """Simulate a power failure, and remove the machine from the network."""
         if not self.is_on:
             return
-        for pid in run("ip", "netns", "pids", self.namespace).split():
-            with suppress(ProcessLookupError):
-                os.kill(int(pid), signal.SIGKILL)
+        self.network.kill(self.name)
         pid_files = [path for tree in self._cgroups() for path in tree.rglob("cgroup.procs")]
         wait_for(f"the end of {self.name}", lambda: not any(path.read_text() for path in pid_files))
         for cgroup in sorted((path.parent for path in pid_files), reverse=True):
             cgroup.rmdir()
-        run("ip", "-n", self.namespace, "link", "delete", "eth0")
-        run("ip", "netns", "delete", self.namespace)
+        self.network.remove(self.name)
 
     def block(self, others: Iterable["Machine"]) -> None:
         """Drop outgoing packets to *others*, and unblock all remaining machines."""
-        run("ip", "-n", self.namespace, "route", "flush", "type", "blackhole")
+        self.network.ip(self.name, "route", "flush", "type", "blackhole")
         for other in others:
-            run("ip", "-n", self.namespace, "route", "add", "blackhole", other.address)
+            self.network.ip(self.name, "route", "add", "blackhole", other.address)
 
     def save_journal(self) -> None:
         """Save the multipaxos journal, named by installation time, even if the machine is off."""
@@ -189,23 +191,6 @@ class Machine:
         for name, text in files.items():
             (self.root / name).write_text(text)
 
-    def _connect(self) -> None:
-        run("ip", "netns", "add", self.namespace)
-        ip_command = ("ip", "-n", self.namespace)
-        hub = Machine(self.folder, OPERATOR).namespace
-        mac_address = f"02:00:00:00:00:{NUMBERS[self.name]:02x}"
-        add_interface = ["link", "add", "eth0", "address", mac_address]
-        if self.name == OPERATOR:
-            run(*ip_command, *add_interface, "type", "bridge")
-        else:
-            run(
-                *ip_command, *add_interface, "type", "veth", "peer", f"to-{self.name}", "netns", hub
-            )
-            run("ip", "-n", hub, "link", "set", f"to-{self.name}", "master", "eth0", "up")
-        run(*ip_command, "address", "add", f"{self.address}/24", "dev", "eth0")
-        for link in ("lo", "eth0"):
-            run(*ip_command, "link", "set", link, "up")
-
     def _cgroups(self) -> list[Path]:
         trees = (CGROUPS, CGROUPS / "systemd", CGROUPS / "unified")
-        return [tree / self.namespace for tree in trees if (tree / "cgroup.procs").exists()]
+        return [tree / self.unique_name for tree in trees if (tree / "cgroup.procs").exists()]

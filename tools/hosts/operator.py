@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from harness.writes import Ledger, Outcome
 from tools.hosts.machines import CHECKOUT, NUMBERS, OPERATOR, Machine, run, wait_for
 
 LOAD = ".venv/bin/python -m tools.hosts.load"
@@ -160,10 +161,17 @@ class Operator:
             return any(start <= write.ended and write.began <= end for start, end in periods)
 
         required = [write for write in writes if not may_be_lost(write)]
+        ledger = Ledger()
+        for write in writes:
+            is_promised = write.outcome == "done" and not may_be_lost(write)
+            ledger.record(
+                str(write.began), Outcome.ACKNOWLEDGED if is_promised else Outcome.UNKNOWN
+            )
+        stored = {str(write.began): write.applied for write in writes}
         wrong = {
-            "lost": [write for write in required if write.outcome == "done" and not write.applied],
-            "doubled": [write for write in writes if write.applied > 1],
-            "failed": [write for write in required if write.outcome != "done"],
+            "lost": ledger.lost(stored),
+            "doubled": ledger.doubled(stored),
+            "failed": [str(write) for write in required if write.outcome != "done"],
         }
         figures = ", ".join(f"{len(bad_writes)} {what}" for what, bad_writes in wrong.items())
         given_up = sum(not write.applied for write in {*writes} - {*required})

@@ -12,9 +12,10 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 import click
+from harness.network import why_namespaces_unavailable
+from harness.writes import ViolationError
 from tools.join_storm.faults import FAULTS
-from tools.join_storm.hosts import why_namespaces_unavailable
-from tools.join_storm.load import ViolationError, read_leader_log
+from tools.join_storm.load import read_leader_log
 from tools.join_storm.storm import Storm, running_storm
 
 

@@ -54,15 +54,15 @@ def reload(storm: Storm, name: str) -> None:
 @fault
 def kill_server(storm: Storm, name: str) -> None:
     """Kill the server, which a worker starts again."""
-    storm.hosts.signal(name, SIGKILL, only=SERVER)
+    storm.hosts.network.signal(name, SIGKILL, only=SERVER)
 
 
 @fault
 def freeze_server(storm: Storm, name: str) -> None:
     """Freeze the server. Its workers must use the other servers."""
-    storm.hosts.signal(name, SIGSTOP, only=SERVER)
+    storm.hosts.network.signal(name, SIGSTOP, only=SERVER)
     storm.wait_for_writes()
-    storm.hosts.signal(name, SIGCONT)
+    storm.hosts.network.signal(name, SIGCONT)
 
 
 @fault
@@ -76,9 +76,9 @@ def kill_replica(storm: Storm, name: str) -> None:
 @fault
 def freeze_replica(storm: Storm, name: str) -> None:
     """Freeze the whole replica."""
-    storm.hosts.signal(name, SIGSTOP)
+    storm.hosts.network.signal(name, SIGSTOP)
     storm.wait_for_writes(without=name)
-    storm.hosts.signal(name, SIGCONT)
+    storm.hosts.network.signal(name, SIGCONT)
 
 
 @fault
@@ -93,17 +93,17 @@ def kill_all(storm: Storm, _name: str) -> None:
 @fault
 def cut_off(storm: Storm, name: str) -> None:
     """Disconnect the replica from all others. It still gets requests."""
-    storm.hosts.set_connected(name, is_connected=False)
+    storm.hosts.network.set_connected(name, is_connected=False)
     storm.wait_for_writes(without=name)
-    storm.hosts.set_connected(name, is_connected=True)
+    storm.hosts.network.set_connected(name, is_connected=True)
 
 
 @fault
 def cut_link(storm: Storm, name: str) -> None:
     """Partition the other two voters from each other."""
-    storm.hosts.partition([other for other in VOTERS if other != name])
+    storm.hosts.network.partition([other for other in VOTERS if other != name])
     storm.wait_for_writes()
-    storm.hosts.partition([])
+    storm.hosts.network.partition([])
 
 
 @fault

@@ -6,21 +6,22 @@ Each request has a unique id, its receipt, under which the application counts it
 
 import json
 import socket
-import threading
-import time
 import uuid
 from collections import Counter
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+from harness.writes import Clients, Ledger, Outcome, ViolationError
+
 TIMEOUT_SECONDS = 20
-
-
-class ViolationError(Exception):
-    """The system under test has violated a guarantee."""
+OUTCOMES: dict[int | None, Outcome] = {
+    HTTPStatus.OK: Outcome.ACKNOWLEDGED,
+    HTTPStatus.SERVICE_UNAVAILABLE: Outcome.REFUSED,
+}
 
 
 def request(address: Path, path: str) -> tuple[int | None, bytes]:
@@ -47,38 +48,31 @@ class Load:
         self.acknowledged: Counter[str] = Counter()
         """How many requests each replica has acknowledged."""
         self._rate = rate
-        self._threads: list[threading.Thread] = []
-        self._is_over = threading.Event()
+        self._clients = Clients()
 
     def add(self, name: str, address: Path) -> None:
         """Send requests to the replica *name* from now on."""
-        self._threads.append(threading.Thread(target=self._send, args=(name, address), daemon=True))
-        self._threads[-1].start()
+        self._clients.repeat(partial(self._send, name, address), interval_seconds=1 / self._rate)
 
     def finish(self) -> None:
         """Send no more requests, and wait for the last answers."""
-        self._is_over.set()
-        for thread in self._threads:
-            thread.join()
+        self._clients.stop()
 
     def _send(self, name: str, address: Path) -> None:
-        while not self._is_over.is_set():
-            began = time.monotonic()
-            receipt = uuid.uuid4().hex
-            status, _ = request(address, f"/{receipt}")
-            self.outcomes[receipt] = status
-            self.acknowledged[name] += status == HTTPStatus.OK
-            self._is_over.wait(began + 1 / self._rate - time.monotonic())
+        receipt = uuid.uuid4().hex
+        status, _ = request(address, f"/{receipt}")
+        self.outcomes[receipt] = status
+        self.acknowledged[name] += status == HTTPStatus.OK
 
 
 def check_receipts(outcomes: dict[str, int | None], stored: dict[str, int]) -> None:
     """Raise ViolationError unless the *stored* counts agree with the requests' *outcomes*."""
-    allowed = {HTTPStatus.OK: (1,), HTTPStatus.SERVICE_UNAVAILABLE: (0,)}
+    ledger = Ledger()
     for receipt, status in outcomes.items():
         if status == HTTPStatus.INTERNAL_SERVER_ERROR:
             raise ViolationError(f"the request {receipt} raised an unexpected exception")
-        if (times := stored.get(receipt, 0)) not in allowed.get(status, (0, 1)):
-            raise ViolationError(f"the request {receipt} got {status}, and counts {times} times")
+        ledger.record(receipt, OUTCOMES.get(status, Outcome.UNKNOWN))
+    ledger.check(stored)
 
 
 def read_leader_log(path: Path) -> list[dict[str, Any]]:

@@ -12,17 +12,18 @@ import secrets
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from http import HTTPStatus
 from pathlib import Path
 from random import Random
 from signal import SIGTERM
 from typing import TypeVar
 
+from harness.network import temporary_network
+from harness.writes import ViolationError
 from tools.join_storm.hosts import Hosts
 from tools.join_storm.load import (
     Load,
-    ViolationError,
     check_leader_log,
     check_receipts,
     read_leader_log,
@@ -67,8 +68,8 @@ class Storm:
     def start(self, name: str) -> None:
         """Start the replica *name*. Like a container, it gets a new address, and resolves late."""
         address = self.directory / f"{name}.socket"
-        if name not in self.hosts.names:
-            self.hosts.add(name)
+        if name not in self.hosts.network.names():
+            self.hosts.network.add(name)
             self.load.add(name, address)
         command = [sys.executable, "-m", GUNICORN, "tools.join_storm.app", f"--bind=unix:{address}"]
         command.append("--config=python:tools.join_storm.hooks")
@@ -95,14 +96,14 @@ class Storm:
 
     def kill(self, name: str) -> None:
         """End all processes of the replica *name* at once."""
-        self.hosts.kill(name)
+        self.hosts.network.kill(name)
         self.running.pop(name).wait()
         self.hosts.unregister_name(name)
 
     def stop(self, name: str) -> None:
         """Stop only the gunicorn of *name*, and check that its server exits by itself."""
         os.kill(self.gunicorn_pid(name), SIGTERM)
-        self.wait(f"no process is left on {name}", lambda: not self.hosts.processes(name))
+        self.wait(f"no process is left on {name}", lambda: not self.hosts.network.processes(name))
         self.kill(name)
 
     def gunicorn_pid(self, name: str) -> int:
@@ -112,7 +113,7 @@ class Storm:
 
     def worker_pids(self, name: str) -> list[int]:
         """Return the ids of the workers on *name*."""
-        lines = self.hosts.processes(name)
+        lines = self.hosts.network.processes(name)
         return [pid for pid in _children(self.gunicorn_pid(name)) if GUNICORN in lines.get(pid, "")]
 
     def victim(self) -> str:
@@ -187,14 +188,16 @@ def _children(pid: int) -> list[int]:
 @contextmanager
 def running_storm(directory: Path, *, rate: float, seed: int) -> Iterator[Storm]:
     """Start the voters, yield the storm once they are healthy, and clean up afterwards."""
-    storm = Storm(directory, Hosts(directory), rate=rate, seed=seed)
-    try:
-        for name in VOTERS:
-            storm.start(name)
-        storm.wait_until_healthy()
-        yield storm
-    finally:
-        storm.hosts.close()
-        storm.load.finish()
-        for process in storm.running.values():
-            process.wait()
+    with ExitStack() as network_stack:
+        hosts = Hosts(network_stack.enter_context(temporary_network()), directory)
+        storm = Storm(directory, hosts, rate=rate, seed=seed)
+        try:
+            for name in VOTERS:
+                storm.start(name)
+            storm.wait_until_healthy()
+            yield storm
+        finally:
+            network_stack.close()  # This kills the replicas, so that no request hangs.
+            storm.load.finish()
+            for process in storm.running.values():
+                process.wait()

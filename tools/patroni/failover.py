@@ -3,7 +3,7 @@
 import sys
 import time
 
-from hosts import NAMES, Writer, kill, primary_of, running_hosts
+from tools.patroni.hosts import NAMES, Writer, kill, primary_of, running_hosts
 
 
 def main() -> None:

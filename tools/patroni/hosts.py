@@ -9,17 +9,20 @@ import socket
 import subprocess
 import sys
 import tempfile
-import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import Any, TypeVar
 
 import psutil
 import psycopg2
 import yaml
+from harness.writes import Clients, Ledger, Outcome
 
 import multipaxos
 from multipaxos.instruments.cli.server_harness import free_ports
@@ -146,36 +149,43 @@ def primary_of(hosts: Sequence[Host]) -> Host:
 
 
 class Writer:
-    """Inserts numbered rows at whichever host takes them, and notes those that were *committed*."""
+    """Inserts numbered rows at whichever host takes them."""
 
     def __init__(self, hosts: Sequence[Host]) -> None:
-        self.committed: list[int] = []
-        self._ended = threading.Event()
+        self._ledger = Ledger()
+        self._numbers = count()
+        self._clients = Clients()
         # A thread for each host, because a primary that is cut off leaves a commit hanging.
-        for first, host in enumerate(hosts):
-            threading.Thread(target=self._write, args=(host, first), daemon=True).start()
+        for host in hosts:
+            self._clients.repeat(partial(self._write, host), interval_seconds=0.05)
 
-    def wait_for_rows(self, count: int) -> None:
-        """Wait until *count* more rows are committed."""
-        wanted = len(self.committed) + count
-        wait_for(f"{count} more rows", lambda: len(self.committed) >= wanted)
+    @property
+    def committed(self) -> list[str]:
+        """The numbers of the rows that were committed."""
+        return self._ledger.acknowledged()
+
+    def wait_for_rows(self, rows: int) -> None:
+        """Wait until so many more *rows* are committed."""
+        wanted = len(self.committed) + rows
+        wait_for(f"{rows} more rows", lambda: len(self.committed) >= wanted)
 
     def end_and_count(self, primary: Host) -> int:
         """Stop writing, and print and return how many committed rows *primary* lacks."""
-        self._ended.set()
-        committed = set(self.committed)
-        lost = committed - set(primary.execute("SELECT number FROM rows") or ())
-        print(f"{len(committed)} rows were committed, and {len(lost)} of them are lost.")
+        self._clients.stopping.set()
+        ledger = self._ledger.copy()  # A commit that still hangs may end after the read.
+        stored = Counter(map(str, primary.execute("SELECT number FROM rows") or ()))
+        lost = ledger.lost(stored)
+        print(
+            f"{len(ledger.acknowledged())} rows were committed, and {len(lost)} of them are lost."
+        )
         return len(lost)
 
-    def _write(self, host: Host, number: int) -> None:
-        while not self._ended.is_set():
-            number += len(NAMES)
-            if host.execute(f"INSERT INTO rows VALUES ({number})") is None:  # noqa: S608 - a number
-                self._ended.wait(0.5)
-            else:
-                self.committed.append(number)
-                self._ended.wait(0.05)
+    def _write(self, host: Host) -> None:
+        number = next(self._numbers)
+        if host.execute(f"INSERT INTO rows VALUES ({number})") is None:  # noqa: S608 - a number
+            self._clients.stopping.wait(0.5)
+        else:
+            self._ledger.record(str(number), Outcome.ACKNOWLEDGED)
 
 
 @contextmanager

@@ -17,7 +17,7 @@ from functools import partial
 from importlib.util import find_spec
 from typing import Any
 
-from hosts import (
+from tools.patroni.hosts import (
     NAMES,
     Host,
     Writer,

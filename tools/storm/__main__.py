@@ -11,8 +11,9 @@ from random import Random, randrange
 
 import click
 from harness.live.cluster import UIDS
+from harness.writes import ViolationError
 from tools.storm import faults
-from tools.storm.cluster import StormCluster, ViolationError
+from tools.storm.cluster import StormCluster
 from tools.storm.load import Load
 from tools.storm.resource_usage import ResourceUsage, has_grown, measure_usage, peak_usage
 

@@ -8,6 +8,7 @@ from typing import Any
 from click.testing import CliRunner
 from harness.certificates import CertificateAuthority
 from harness.live.cluster import SHORT_TIMEOUT_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
+from harness.writes import ViolationError
 from typing_extensions import override
 
 from multipaxos import Store, connect
@@ -22,10 +23,6 @@ certificate_file = "server.crt"
 key_file = "server.key"
 ca_file = "ca.crt"
 """
-
-
-class ViolationError(Exception):
-    """The cluster has lost or repeated a write, served a stale read, or halted."""
 
 
 class StormCluster(LiveCluster):

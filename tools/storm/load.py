@@ -7,17 +7,17 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
 from functools import partial
 from itertools import count, cycle
 from math import inf
 from typing import Any
 
 import redis
+from harness.writes import Count, ViolationError
 from redis.asyncio import Redis
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
-from tools.storm.cluster import StormCluster, ViolationError
+from tools.storm.cluster import StormCluster
 
 from multipaxos import AsyncStore, Store, connect_async
 from multipaxos.instruments.cli.server_harness import wait_until
@@ -29,25 +29,6 @@ REDIS_TIMEOUT_SECONDS = 2.0
 BACKOFF_SECONDS = 0.05
 """The pause after a failed request of a plain client, or after a pop from the empty list."""
 LIST_KEY = "list"
-
-
-@dataclass
-class ClientCounter:
-    """One client's counter at *key*: the *last* sum that it got, and the increments *sent*."""
-
-    key: str
-    last: int = 0
-    sent: int = 0
-
-    def check(self, actual: object, least: int, what: str) -> int:
-        """Return *actual* as an int; raise unless it is between *least* and the increments sent."""
-        number = int(actual or 0)  # type: ignore[call-overload]
-        if not least <= number <= self.sent:
-            fault = "a write is lost" if number < least else "a write was applied twice"
-            raise ViolationError(
-                f"{fault}: {what} {number} for {self.key}, instead of {least} to {self.sent}"
-            )
-        return int(number)
 
 
 class Load:
@@ -73,8 +54,8 @@ class Load:
         """Start the clients. The library's clients share *connections*, spread over the servers."""
         self.acknowledged = Counter[str]()
         self._cluster = cluster
-        self._counts = [ClientCounter(f"count:{number}") for number in range(counters)]
-        self._plain_counts = [ClientCounter(f"plain:{number}") for number in range(plain)]
+        self._counts = [Count(f"count:{number}") for number in range(counters)]
+        self._plain_counts = [Count(f"plain:{number}") for number in range(plain)]
         self._pushers = pushers
         self._connections = connections
         self._pushed: list[str] = []
@@ -122,7 +103,8 @@ class Load:
 
     def _check_state(self, uid: str, store: Store) -> None:
         for counter in (*self._counts, *self._plain_counts):
-            counter.check(store.stale_get(counter.key).value, counter.last, f"server {uid} has")
+            stored = int(store.stale_get(counter.key).value or 0)
+            counter.observe(stored, least=counter.least, source=f"server {uid}")
         left: list[str] = []
         while self._pushers and (
             part := store.call("LRANGE", LIST_KEY, len(left), len(left) + 999)
@@ -179,25 +161,25 @@ class Load:
             self._longest_call = max(self._longest_call, seconds)
             await asyncio.sleep(self._pause - seconds)
 
-    async def _increment(self, store: AsyncStore, counter: ClientCounter) -> None:
-        counter.sent += 1
+    async def _increment(self, store: AsyncStore, counter: Count) -> None:
+        least = counter.begin_write()
         reply = await store.increment(counter.key)
-        counter.last = counter.check(reply, counter.last + 1, "INCR gave")
+        counter.observe(reply, least=least, source="INCR")
         self._acknowledge("increments")
 
     async def _read(self, store: AsyncStore) -> None:
         other = random.choice(self._counts)
-        least = other.last
-        other.check(await store.get(other.key), least, "GET gave")
+        least = other.least
+        other.observe(int(await store.get(other.key) or 0), least=least, source="GET")
 
-    async def _increment_with_redis(self, servers: list[Redis], counter: ClientCounter) -> None:
-        counter.sent += 1
+    async def _increment_with_redis(self, servers: list[Redis], counter: Count) -> None:
+        least = counter.begin_write()
         try:
             reply = await servers[0].incr(counter.key)
-            counter.last = counter.check(reply, counter.last + 1, "INCR gave")
+            counter.observe(reply, least=least, source="INCR")
         except redis.RedisError as error:
             if isinstance(error, redis.exceptions.ClusterDownError):
-                counter.sent -= 1  # This error guarantees that the write was not applied.
+                counter.withdraw_write()  # This error guarantees that the write was not applied.
             servers.append(servers.pop(0))
             await asyncio.sleep(BACKOFF_SECONDS)
         else:

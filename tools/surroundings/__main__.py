@@ -8,7 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 import click
-from tools.join_storm.hosts import why_namespaces_unavailable
+from harness.network import why_namespaces_unavailable
 from tools.surroundings import releases
 from tools.surroundings.report import format_report
 from tools.surroundings.results import Pair, Run, SetupError, Side, failures, measure_row

@@ -3,10 +3,11 @@
 import os
 import secrets
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from harness.network import temporary_network
 from tools.join_storm.hosts import Hosts
 
 NAMES = ("app-0", "app-1", "app-2")
@@ -53,8 +54,9 @@ def plain_deployment(directory: Path, venv: Path) -> Iterator[Deployment]:
         "MULTIPAXOS_PEERS": ",".join(NAMES),
         "MULTIPAXOS_SECRET": secrets.token_hex(32),
     }
-    with ExitStack() as cleanup, closing(Hosts(directory)) as hosts:
+    with ExitStack() as cleanup, temporary_network() as network:
+        hosts = Hosts(network, directory)
         for name in NAMES:
-            hosts.add(name)
+            network.add(name)
             hosts.assign_new_address(name)
         yield Deployment(directory, hosts, cleanup, venv, directory / "project", environment)

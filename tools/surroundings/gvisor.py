@@ -22,7 +22,7 @@ def start_sandbox(deployment: Deployment) -> None:
     _write_bundle(bundle)
     # runsc reaches its sandbox through an abstract socket, so it always runs on the same host.
     # It is killed with that host's processes, and the sandbox ends with it.
-    runsc = [*deployment.hosts.enter_network(NAMES[0]), *RUNSC, f"--root={bundle / 'state'}"]
+    runsc = [*deployment.hosts.network.enter(NAMES[0]), *RUNSC, f"--root={bundle / 'state'}"]
     command = [*runsc, "run", f"--bundle={bundle}", SANDBOX]
     sandbox = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)  # noqa: S603
     deployment.cleanup.enter_context(sandbox)

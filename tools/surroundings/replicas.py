@@ -8,6 +8,7 @@ from pathlib import Path
 from signal import SIGKILL, Signals
 from typing import Any
 
+from harness import writes
 from tools.surroundings.deployment import NAMES, Deployment
 from tools.surroundings.results import SetupError
 from tools.surroundings.server_log import ServerLog
@@ -65,4 +66,6 @@ class Replica:
 def start_replicas(deployment: Deployment) -> list[Replica]:
     """Put the program into the project of the *deployment*, and start it on each host."""
     shutil.copytree(APP, deployment.project / APP.name)
+    (deployment.project / "harness").mkdir()
+    shutil.copy(writes.__file__, deployment.project / "harness")
     return [Replica(deployment, name) for name in NAMES]

@@ -8,12 +8,13 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from benchmarks.rivals.network import DEVICE, TUN, running_relay
-from benchmarks.rivals.slow_disk import slow_syncs
+from harness.latency import DEVICE, TUN, latency_between_hosts
+from harness.network import SWITCH
+from harness.slow_disk import slow_syncs
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
-from tools.join_storm.hosts import IPV4_NETWORK, SWITCH
+from tools.join_storm.hosts import IPV4_NETWORK
 from tools.surroundings import gvisor
 from tools.surroundings.app.facts import own_cgroup
 from tools.surroundings.deployment import NAMES, Deployment
@@ -89,31 +90,15 @@ class Distance(Row):
 
     @override
     def why_unavailable(self) -> str | None:
-        if not os.access(TUN, os.W_OK):
-            return f"it needs {TUN}"
-        return _why_fails("sysctl", "--version")
+        return None if os.access(TUN, os.W_OK) else f"it needs {TUN}"
 
     @override
     def arrange(self, deployment: Deployment) -> None:
-        hosts = deployment.hosts
-        in_switch = hosts.enter_network(SWITCH)
-        # The switch becomes a router, which sends each packet through the relay.
-        settings = ["ip_forward=1", "conf.all.rp_filter=0", "conf.default.rp_filter=0"]
-        sysctl = ["sysctl", "--quiet", *(f"net.ipv4.{setting}" for setting in settings)]
-        subprocess.run([*in_switch, *sysctl], check=True)  # noqa: S603
-        relay = running_relay(
-            "forward", one_way_seconds=self.SECONDS / 2, loss=self.LOSS, wrapper=in_switch
+        network, addresses = deployment.hosts.network, deployment.hosts.addresses
+        network.ip(SWITCH, "address", "add", f"{self.ROUTER}/16", "dev", SWITCH)
+        deployment.cleanup.enter_context(
+            latency_between_hosts(network, addresses, self.ROUTER, self.SECONDS, self.LOSS)
         )
-        deployment.cleanup.enter_context(relay)
-        for command in (
-            f"address add {self.ROUTER}/16 dev {SWITCH}",
-            f"link set {DEVICE} txqueuelen 10000 up",
-            f"route add default dev {DEVICE} table 1",
-            f"rule add iif {SWITCH} table 1",
-        ):
-            hosts.ip(SWITCH, *command.split())
-        for name in NAMES:
-            hosts.ip(name, "route", "add", f"{IPV4_NETWORK}.0.0/24", "via", self.ROUTER)
 
     @override
     def is_in_force(self, facts: Facts) -> bool:
@@ -121,7 +106,9 @@ class Distance(Row):
 
     @override
     def check_afterwards(self, deployment: Deployment) -> None:
-        [link] = json.loads(deployment.hosts.ip(SWITCH, "-json", "-stats", "link", "show", DEVICE))
+        [link] = json.loads(
+            deployment.hosts.network.ip(SWITCH, "-json", "-stats", "link", "show", DEVICE)
+        )
         counters = link["stats64"]
         loss = 1 - counters["rx"]["packets"] / counters["tx"]["packets"]
         if not self.LOSS / 2 < loss < 2 * self.LOSS:
@@ -136,7 +123,7 @@ class SmallMtu(Row):
     @override
     def arrange(self, deployment: Deployment) -> None:
         for name in NAMES:
-            deployment.hosts.ip(name, "link", "set", "eth0", "mtu", str(self.BYTES))
+            deployment.hosts.network.ip(name, "link", "set", "eth0", "mtu", str(self.BYTES))
 
     @override
     def is_in_force(self, facts: Facts) -> bool:

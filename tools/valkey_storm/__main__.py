@@ -11,9 +11,10 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 import click
+from harness.writes import ViolationError
 from tools.valkey_storm.network import PARTITIONS, enter_namespace
 from tools.valkey_storm.odd_keeper import ALL_BUGS
-from tools.valkey_storm.storm import FAULTS, TRIGGERS, Storm, ViolationError, running_storm
+from tools.valkey_storm.storm import FAULTS, TRIGGERS, Storm, running_storm
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})

@@ -13,10 +13,12 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 
 import redis
 from harness.live.keepers import KeeperProcess
+from harness.writes import Clients, Count, ViolationError
 
 WRITERS = 6
 LARGE_BYTES = 3 * 2**20
@@ -34,20 +36,15 @@ return number
 
 
 @dataclass
-class Account:
-    """What is known of one writer's counters."""
+class Account(Count):
+    """What is known of one writer's counters. *key* is the start of their keys."""
 
-    name: str
-    seen: int = 0
-    """The highest number that any client has seen."""
-    at_most: int = 0
-    """The highest number that the writes so far can have made."""
     is_writing: bool = False
 
     @property
     def keys(self) -> list[str]:
         """The first counter, the filler, and the second counter."""
-        return [f"{self.name}:{part}" for part in ("first", "filler", "second")]
+        return [f"{self.key}:{part}" for part in ("first", "filler", "second")]
 
 
 class Load:
@@ -69,74 +66,61 @@ class Load:
         self._keepers = keepers
         self._rate = rate
         self._seed = seed
-        self._has_ended = threading.Event()
+        self._clients = Clients()
         self._lock = threading.Lock()
-        self._threads: list[threading.Thread] = []
 
     def start(self) -> None:
         """Start the clients."""
-        for account in self.accounts:
-            self._repeat(self._write, account)
+        sessions = [partial(self._write, account) for account in self.accounts]
         for keeper in self._keepers:
-            self._repeat(self._read, keeper)
-            self._repeat(self._listen, keeper)
+            sessions += [partial(self._read, keeper), partial(self._listen, keeper)]
+        for number, session in enumerate(sessions):
+            run = partial(self._run, session, Random(f"{self._seed} {number}"))
+            self._clients.repeat(run, interval_seconds=0.05)
 
     def end(self) -> None:
         """Stop the clients."""
-        self._has_ended.set()
+        self._clients.stopping.set()
         self.may_write.set()
-        for thread in self._threads:
-            thread.join()
+        self._clients.stop()
 
     def check(self, client: redis.Redis, account: Account) -> None:
         """Read *account*, and record any violation in the reply."""
         first_key, _, second_key = account.keys
-        floor = account.seen
+        floor = account.least
         first, second = (int(value or 0) for value in client.mget(first_key, second_key))
         if first != second:
-            self.violations.append(f"torn transaction: {account.name} has {first} and {second}")
+            self.violations.append(f"torn transaction: {account.key} has {first} and {second}")
         self._check_number("read", account, first, floor)
 
     def _check_number(self, what: str, account: Account, number: int, floor: int) -> None:
+        try:
+            account.observe(number, least=floor, source=f"a {what}")
+        except ViolationError as violation:
+            self.violations.append(str(violation))
         with self._lock:
-            if number < floor:
-                description = (
-                    f"a {what} of {account.name} gave {number}, where {floor} was the least"
-                )
-                self.violations.append(f"lost write or stale read: {description}")
-            if number > account.at_most:
-                self.violations.append(f"repeated write: {account.name} has reached {number}")
-            account.seen = max(account.seen, number)
             self.counts[f"{what}s"] += 1
 
-    def _repeat(self, session: Callable[..., None], subject: object) -> None:
-        rng = Random(f"{self._seed} {len(self._threads)}")
-
-        def run() -> None:
-            while not self._has_ended.wait(0.05):
-                try:
-                    with suppress(redis.ConnectionError, redis.TimeoutError):
-                        session(subject, rng)
-                except Exception as error:  # noqa: BLE001 - it is recorded as a violation
-                    is_full = isinstance(error, redis.OutOfMemoryError) or "OOM" in str(error)
-                    is_full |= "NOREPLICAS" in str(error)
-                    if not ((is_full and self.may_be_full) or "no primary was" in str(error)):
-                        self.violations.append(f"unexpected reply: {error!r}")
-
-        self._threads.append(threading.Thread(target=run, daemon=True))
-        self._threads[-1].start()
+    def _run(self, session: Callable[[Random], None], rng: Random) -> None:
+        try:
+            with suppress(redis.ConnectionError, redis.TimeoutError):
+                session(rng)
+        except Exception as error:  # noqa: BLE001 - it is recorded as a violation
+            is_full = isinstance(error, redis.OutOfMemoryError) or "OOM" in str(error)
+            is_full |= "NOREPLICAS" in str(error)
+            if not ((is_full and self.may_be_full) or "no primary was" in str(error)):
+                self.violations.append(f"unexpected reply: {error!r}")
 
     def _write(self, account: Account, rng: Random) -> None:
         keeper = rng.choice(self._keepers)
         with keeper.client(socket_timeout=TIMEOUT_SECONDS) as client:
-            while not self._has_ended.wait(rng.expovariate(self._rate / WRITERS)):
+            while not self._clients.stopping.wait(rng.expovariate(self._rate / WRITERS)):
                 self.may_write.wait()
                 if keeper is self.avoided:
                     return
                 is_large = account is self.accounts[0] and rng.random() < LARGE_FRACTION
                 filler = rng.randbytes(LARGE_BYTES if is_large else rng.randrange(2000))
-                floor = account.seen + 1
-                account.at_most += 1
+                floor = account.begin_write()
                 account.is_writing = True
                 try:
                     number = rng.choice([_transaction, _script])(client, account, filler)
@@ -146,14 +130,14 @@ class Load:
 
     def _read(self, keeper: KeeperProcess, rng: Random) -> None:
         with keeper.client(socket_timeout=TIMEOUT_SECONDS) as client:
-            while not self._has_ended.wait(rng.expovariate(self._rate / len(self._keepers))):
+            while not self._clients.stopping.wait(rng.expovariate(self._rate / len(self._keepers))):
                 self.check(client, rng.choice(self.accounts))
 
     def _listen(self, keeper: KeeperProcess, _: Random) -> None:
         accounts = {account.keys[0].encode(): account for account in self.accounts}
         with keeper.client(socket_timeout=TIMEOUT_SECONDS) as client, client.pubsub() as messages:
             messages.subscribe(*accounts)
-            while not self._has_ended.is_set():
+            while not self._clients.stopping.is_set():
                 if message := messages.get_message(ignore_subscribe_messages=True, timeout=0.5):
                     account = accounts[message["channel"]]
                     self._check_number("message", account, int(message["data"]), 0)

@@ -5,7 +5,6 @@ A keeper is a process that runs a Valkey, and logs its writes on the multipaxos 
 connects from its own source address, so that a rule can match its packets.
 """
 
-import os
 import shutil
 import subprocess
 import sys
@@ -14,9 +13,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-PROGRAMS = ("unshare", "ip", "nft")
-NAMESPACE_VARIABLE = "VALKEY_STORM_NAMESPACE"
-"""This variable has the id of the process that has entered the new namespace."""
+from harness.network import enter_private_network, is_in_private_network
+
 RETRANSMISSIONS = 4
 """With this limit, Linux gives up on a connection after seconds instead of minutes."""
 SECONDS = (1, 3, 10)
@@ -24,12 +22,9 @@ SECONDS = (1, 3, 10)
 
 def enter_namespace() -> None:
     """Run this program again in a new network namespace, unless that has happened."""
-    if os.environ.get(NAMESPACE_VARIABLE) != str(os.getpid()):
-        if not all(map(shutil.which, PROGRAMS)):
-            sys.exit(f"Cuts need {', '.join(PROGRAMS)}. Install them, or give --no-cuts.")
-        command = ["unshare", "--map-root-user", "--net", *sys.orig_argv]
-        os.execvpe(command[0], command, {**os.environ, NAMESPACE_VARIABLE: str(os.getpid())})  # noqa: S606
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)  # noqa: S607
+    if not shutil.which("nft"):
+        sys.exit("Cuts need nft. Install it, or give --no-cuts.")
+    enter_private_network()
     Path("/proc/sys/net/ipv4/tcp_retries2").write_text(str(RETRANSMISSIONS))
 
 
@@ -89,5 +84,5 @@ def _drop_packets(storm: Any, rules: Iterable[str], seconds: tuple[int, ...] = S
 
 
 def _nft(text: str) -> None:
-    assert os.environ.get(NAMESPACE_VARIABLE) == str(os.getpid()), "cuts need the namespace"
+    assert is_in_private_network(), "cuts need the namespace"
     subprocess.run(["nft", "--file", "-"], input=f"{text}\n", text=True, check=True)  # noqa: S607

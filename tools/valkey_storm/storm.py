@@ -16,6 +16,7 @@ from random import Random
 
 from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
 from harness.live.keepers import KeeperProcess, wait_for_primary
+from harness.writes import ViolationError
 from tools.valkey_storm import exhaustion, network
 from tools.valkey_storm.exhaustion import SERVER_OPTIONS
 from tools.valkey_storm.load import Load
@@ -35,10 +36,6 @@ TRIGGERS: dict[str, Callable[[LogHead], object]] = {
     "during a snapshot": lambda head: head.parts.incomplete,
 }
 """The moments at which a fault may be injected, each as a condition on the log head."""
-
-
-class ViolationError(Exception):
-    """A client has seen something that it must not."""
 
 
 class Storm:

@@ -7,6 +7,8 @@ from itertools import count, cycle, pairwise
 from random import Random
 from threading import Thread
 
+from harness.writes import Ledger, Outcome
+
 from .clients import Client
 
 SIZES_BYTES = (100, 5000)
@@ -37,8 +39,8 @@ class Load:
         self._kind = kind
         self._clients = clients
         self._numbers = count()
-        self._acknowledged_at: dict[str, float] = {}
-        """When the write of each key was acknowledged."""
+        self._ledger = Ledger()
+        self._acknowledged_at: list[float] = []
         self._failed_keys: list[str] = []
 
     def wait_until_served(self, seconds: float) -> None:
@@ -55,7 +57,7 @@ class Load:
     def tally(self) -> dict[str, float]:
         """Wait for the end, and return the fields of a Tally."""
         _wait_for(self._writers, deadline=self._ends_at + LAST_CALL_SECONDS)
-        times = sorted(at for at in self._acknowledged_at.copy().values() if at < self._ends_at)
+        times = sorted(at for at in self._acknowledged_at if at < self._ends_at)
         gaps = pairwise([self._began_at, *times, self._ends_at])
         hanging_calls = sum(writer.is_alive() for writer in self._writers)
         return {
@@ -67,7 +69,8 @@ class Load:
     def read_back(self, seconds: float) -> list[str]:
         """Read each acknowledged write within *seconds*, and return what is wrong."""
         deadline = time.monotonic() + seconds
-        keys = list(self._acknowledged_at)
+        ledger = self._ledger.copy()
+        keys = ledger.acknowledged()
         is_intact: dict[str, bool] = {}
 
         def read_share(number: int, client: Client) -> None:
@@ -78,7 +81,7 @@ class Load:
 
         _wait_for(self._start_threads(read_share), deadline=deadline)
         faults = []
-        if lost := [key for key in keys if is_intact.get(key) is False]:
+        if lost := [key for key in ledger.lost(is_intact) if key in is_intact]:
             faults.append(f"lost {len(lost)} acknowledged writes, such as {lost[0]}")
         if unread_count := len(keys) - len(is_intact):
             faults.append(f"did not return {unread_count} writes of {self._kind} in {seconds:g} s")
@@ -100,7 +103,8 @@ class Load:
                 self._failed_keys.append(key)
                 log.info("the write of %s failed: %r", key, error)
             else:
-                self._acknowledged_at[key] = time.monotonic()
+                self._ledger.record(key, Outcome.ACKNOWLEDGED)
+                self._acknowledged_at.append(time.monotonic())
             time.sleep(max(0, now + CALL_INTERVAL_SECONDS - time.monotonic()))
 
     def _compare(self, client: Client, keys: list[str], deadline: float) -> dict[str, bool]:

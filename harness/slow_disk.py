@@ -41,7 +41,7 @@ def slow_syncs(directory: Path, seconds: float) -> dict[str, str]:
         raise CompilerError("Slow syncs need a C compiler named cc.")
     delay = f"-DNANOSECONDS={round(seconds * 1e9)}LL"
     command = ["cc", "-shared", "-fPIC", delay, "-o", str(library), "-xc", "-", "-ldl"]
-    compiler = subprocess.run(command, input=SOURCE, capture_output=True, text=True, check=False)  # noqa: S603
+    compiler = subprocess.run(command, input=SOURCE, capture_output=True, text=True, check=False)
     if compiler.returncode:
         raise CompilerError(f"The library for slow syncs did not compile: {compiler.stderr}")
     return {"LD_PRELOAD": str(library)}

@@ -7,60 +7,41 @@ arrives at NEAR as if FAR had sent it, and TCP and UDP see a real delay. Clients
 
 The relay can also serve a router. It then leaves the addresses alone, and may lose packets.
 
-As a program, this file is the relay: ``network.py ONE_WAY_SECONDS LOSS reflect|forward``.
+As a program, this file is the relay: ``latency.py ONE_WAY_SECONDS LOSS reflect|forward``.
 """
 
 import fcntl
 import os
 import random
 import select
-import shutil
 import struct
 import subprocess
 import sys
 import time
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from itertools import permutations
 from pathlib import Path
 from typing import Literal
 
-import click
+from harness.network import SWITCH, Network, NetworkError, is_in_private_network, run
 
 NEAR, FAR = "192.0.2.1", "192.0.2.2"
 DEVICE = "distance"
 TUN = Path("/dev/net/tun")
 PACKET_BYTES_MAX = 1500
 """As on an Ethernet: a large datagram travels in fragments."""
-ISOLATED = "MULTIPAXOS_BENCHMARK_IS_ISOLATED"
-"""This environment variable tells a program that it has a network of its own."""
+ROUTER_SETTINGS = {"ip_forward": 1, "conf/all/rp_filter": 0, "conf/default/rp_filter": 0}
+"""They let the switch forward the packets that come back from the relay."""
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 """From linux/if_tun.h."""
 IPV4 = 4
 
 
-class NetworkError(click.ClickException):
-    """The network cannot be set up."""
-
-
-def enter_network_namespace() -> None:
-    """Re-execute this program in a network namespace, to leave the host's network untouched."""
-    if ISOLATED in os.environ:
-        run_network_command("ip link set lo up")
-        return
-    if not (shutil.which("unshare") and shutil.which("ip") and os.access(TUN, os.W_OK)):
-        raise NetworkError(f"A round trip needs Linux, {TUN}, and the programs unshare and ip.")
-    unshare = "unshare --net" if os.geteuid() == 0 else "unshare --net --map-root-user"
-    run_network_command(f"{unshare} true")
-    # No proxy can be reached from there, and etcd would send its peers' traffic to one.
-    environment = {k: v for k, v in os.environ.items() if not k.lower().endswith("_proxy")}
-    program = [*unshare.split(), sys.executable, *sys.argv]
-    os.execvpe(program[0], program, {**environment, ISOLATED: "1"})  # noqa: S606 - this program
-
-
 @contextmanager
-def running_relay(
+def _running_relay(
     mode: Literal["reflect", "forward"],
     *,
     one_way_seconds: float,
@@ -72,8 +53,11 @@ def running_relay(
 
     The relay runs under the command *wrapper*, which may enter another network namespace.
     """
-    with subprocess.Popen(  # noqa: S603 - this file
-        [*wrapper, sys.executable, __file__, str(one_way_seconds), str(loss), mode],
+    if not os.access(TUN, os.W_OK):
+        raise NetworkError(f"A round trip needs access to {TUN}.")
+    with subprocess.Popen(
+        [*wrapper, sys.executable, "-m", __name__, str(one_way_seconds), str(loss), mode],
+        cwd=Path(__file__).parents[1],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         process_group=0,
@@ -86,25 +70,40 @@ def running_relay(
 
 @contextmanager
 def added_latency(round_trip_seconds: float) -> Iterator[None]:
-    """Add *round_trip_seconds* between NEAR and FAR. Call enter_network_namespace first."""
-    with running_relay("reflect", one_way_seconds=round_trip_seconds / 2):
-        run_network_command(f"ip address add {NEAR} peer {FAR} dev {DEVICE}")
-        run_network_command(f"ip link set {DEVICE} mtu {PACKET_BYTES_MAX} txqueuelen 10000 up")
+    """Add *round_trip_seconds* between NEAR and FAR. Call enter_private_network first."""
+    assert is_in_private_network(), "the machine's own network must stay as it is"
+    with _running_relay("reflect", one_way_seconds=round_trip_seconds / 2):
+        run("ip", "address", "add", NEAR, "peer", FAR, "dev", DEVICE)
+        run("ip", "link", "set", DEVICE, "mtu", PACKET_BYTES_MAX, "txqueuelen", 10000, "up")
         yield
 
 
 def limit_rate(megabits: float) -> None:
     """Let all servers share *megabits* a second, behind a queue of 100 ms. Needs added_latency."""
-    run_network_command(
-        f"tc qdisc replace dev {DEVICE} root tbf rate {megabits}mbit burst 16k latency 100ms"
-    )
+    bucket = ("tbf", "rate", f"{megabits}mbit", "burst", "16k", "latency", "100ms")
+    run("tc", "qdisc", "replace", "dev", DEVICE, "root", *bucket)
 
 
-def run_network_command(command: str) -> None:
-    """Run *command*, which is split at its spaces. Raises NetworkError."""
-    completed = subprocess.run(command.split(), capture_output=True, text=True, check=False)  # noqa: S603
-    if completed.returncode:
-        raise NetworkError(f"'{command}' failed: {completed.stderr.strip()}")
+@contextmanager
+def latency_between_hosts(
+    network: Network,
+    addresses: Mapping[str, str],
+    router: str,
+    round_trip_seconds: float,
+    loss: float = 0.0,
+) -> Iterator[None]:
+    """Route the traffic among the hosts at *addresses* through the switch's address *router*."""
+    in_switch = network.enter(SWITCH)
+    for setting, value in ROUTER_SETTINGS.items():
+        run(*in_switch, "sh", "-c", f"echo {value} >/proc/sys/net/ipv4/{setting}")
+    one_way_seconds = round_trip_seconds / 2
+    with _running_relay("forward", one_way_seconds=one_way_seconds, loss=loss, wrapper=in_switch):
+        network.ip(SWITCH, "link", "set", DEVICE, "txqueuelen", 10000, "up")
+        network.ip(SWITCH, "route", "add", "default", "dev", DEVICE, "table", 1)
+        network.ip(SWITCH, "rule", "add", "iif", SWITCH, "table", 1)
+        for name, other in permutations(addresses, 2):
+            network.ip(name, "route", "add", addresses[other], "via", router)
+        yield
 
 
 def _relay(*, one_way_seconds: float, loss: float, reflects: bool) -> None:
