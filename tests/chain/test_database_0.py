@@ -4,8 +4,6 @@ Tests that database 0 stays writable when other databases have used up the quota
 Servers that ``multipaxos.join`` starts for an application have this protection.
 """
 
-import json
-
 import pytest
 from harness.virtual.cluster import Cluster
 
@@ -78,7 +76,7 @@ def test_the_sizes_and_the_real_limit_are_reported(limit):
     cluster = cluster_over_limit(limit)
     cluster.ask("SET k v")
 
-    status = json.loads(cluster.server.status())
+    status = cluster.server.status()
     printed = "\n".join(line.plain for line in format_statuses({"A": status}, width=200))
 
     assert {f"maxmemory:{MIB}", "database_0_bytes:130"} <= {*cluster.ask("INFO").split()}

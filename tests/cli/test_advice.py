@@ -9,6 +9,7 @@ import shlex
 from pathlib import Path
 
 from click.testing import CliRunner
+from tests.statuses import typed
 
 from multipaxos.cli import main
 from multipaxos.cli.recover import _next_steps
@@ -61,7 +62,7 @@ def test_bootstrap_advice_for_join_mentions_the_replica_list() -> None:
     """Every cluster that ``join`` creates is named "joined". Others use ``multipaxos setup``."""
     unreachable = NotReachableError("no answer")
 
-    assert "setup" in why_not_bootstrapped({"A": {"cluster": "main"}, "B": unreachable})
+    assert "setup" in why_not_bootstrapped(typed({"A": {"cluster": "main"}, "B": unreachable}))
     assert "list of replicas" in why_not_bootstrapped(
-        {"A": {"cluster": "joined"}, "B": unreachable}
+        typed({"A": {"cluster": "joined"}, "B": unreachable})
     )

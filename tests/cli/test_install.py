@@ -20,6 +20,7 @@ import pytest
 import yaml
 from click.testing import Result
 from tests.cli.test_setup import THREE_HOSTS, in_a_folder, read_all_files, run_cli  # noqa: F401 - a fixture
+from tests.statuses import typed
 
 from multipaxos.cli.deployment import checks, install
 from multipaxos.client import NotReachableError
@@ -42,7 +43,7 @@ def fake_statuses(members: str, serving: str, **overrides: object) -> StatusResp
     machine = {"state": "register", "rules": {"machine_version": 7}}
     status: dict[str, Any] = {**chain, **machine, "phase": "serving", **overrides}
     uids = dict.fromkeys("ABC" + members)
-    return {uid: status if uid in serving else NotReachableError("silent") for uid in uids}
+    return typed({uid: status if uid in serving else NotReachableError("silent") for uid in uids})
 
 
 def simulate_install(

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
+from tests.statuses import typed
 
 from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.cli import main
@@ -100,11 +101,13 @@ def make_status(link: int, accepted: str | None = None, **overrides: Any) -> dic
 def test_best_survivor_has_the_highest_link_and_then_the_highest_acceptance() -> None:
     """The value that a server accepted last may have been chosen."""
     best = choose_survivor(
-        {
-            "A": make_status(8, "9.A"),
-            "B": make_status(9, "2.C"),
-            "C": make_status(9, "10.A", phase="joining"),
-        }
+        typed(
+            {
+                "A": make_status(8, "9.A"),
+                "B": make_status(9, "2.C"),
+                "C": make_status(9, "10.A", phase="joining"),
+            }
+        )
     )
 
     assert best == "C"
@@ -128,7 +131,7 @@ def test_best_survivor_has_the_highest_link_and_then_the_highest_acceptance() ->
 )
 def test_recovery_is_refused_with_the_reason(statuses: dict[str, Any], message: str) -> None:
     with pytest.raises(CliFailureError) as refused:
-        choose_survivor(statuses)
+        choose_survivor(typed(statuses))
 
     assert message in str(refused.value)
 
@@ -149,7 +152,9 @@ def test_recovery_counts_members_that_only_a_survivor_can_reach(
         reachable = {"A": "A", "B": reachable_from_b}[ports[server.endpoint[1]]]
         return nullcontext(SimpleNamespace(voters_heard=lambda **_: [*reachable]))
 
-    monkeypatch.setattr("multipaxos.health.statuses.fetch_target_statuses", lambda _: statuses)
+    monkeypatch.setattr(
+        "multipaxos.health.statuses.fetch_target_statuses", lambda _: typed(statuses)
+    )
     monkeypatch.setattr(TargetServers, "client", client)
 
     result = CliRunner().invoke(main, ["recover"])
@@ -179,7 +184,8 @@ def test_status_marks_an_unreachable_non_member() -> None:
     dead = NotReachableError("Connection refused")
 
     lines = [
-        line.plain for line in status_lines_of({"A": serving, "B": dead, "F": dead}, width=100)
+        line.plain
+        for line in status_lines_of(typed({"A": serving, "B": dead, "F": dead}), width=100)
     ]
 
     assert lines[2:] == [

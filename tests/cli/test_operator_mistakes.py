@@ -15,6 +15,7 @@ from tests.cli.test_install import fake_statuses, host, run_install_script, simu
 from tests.cli.test_members import make_member
 from tests.cli.test_setup import THREE_HOSTS, in_a_folder, read_all_files, run_cli  # noqa: F401 - a fixture
 from tests.runtime.test_backup_file import SMALL_STATE, make_backup
+from tests.statuses import typed
 
 from multipaxos.cli import members
 from multipaxos.cli.cluster_access import liveness_probes
@@ -70,7 +71,7 @@ def test_servers_that_were_last_seen_serving_are_replaced_only_by_force(
     """A server that is unreachable during the restore may still be running."""
     response = {"chain": chain} | answer if isinstance(answer, dict) else answer
     with monkeypatch.context() as patch:
-        patch.setattr(setup, "fetch_target_statuses", lambda _: {"B": response})
+        patch.setattr(setup, "fetch_target_statuses", lambda _: typed({"B": response}))
         patch.setattr(
             setup,
             "accepts_connections",
@@ -97,7 +98,9 @@ def test_a_server_dropped_by_its_cluster_no_longer_blocks_a_restore(
     """Otherwise a later loss of all hosts would need --force. A drill's cluster is ignored."""
     with monkeypatch.context() as patch:
         patch.setattr(
-            setup, "fetch_target_statuses", lambda _: {"B": {"phase": "serving", "chain": chain}}
+            setup,
+            "fetch_target_statuses",
+            lambda _: typed({"B": {"phase": "serving", "chain": chain}}),
         )
         run_cli("setup main --remove B")
     listed = [
@@ -119,7 +122,9 @@ def test_a_pending_restore_does_not_start_if_a_removed_server_was_serving(
     """The operator ran ``restore`` first, and only then removed a production server."""
     (host / "var/A.state").rename(host / "var/A.backup")
     monkeypatch.setattr(
-        setup, "fetch_target_statuses", lambda _: {"B": {"phase": "serving", "chain": "9c61"}}
+        setup,
+        "fetch_target_statuses",
+        lambda _: typed({"B": {"phase": "serving", "chain": "9c61"}}),
     )
     run_cli("setup main --remove B")
     before = read_all_files()
@@ -272,7 +277,7 @@ def test_a_new_cluster_that_waits_for_a_lost_server_names_the_remedy() -> None:
     _, result = simulate_install("", lambda _: responses, {"?c": 255, "a": 0, "b": 0})
 
     assert "setup DIR --remove C" in result.output
-    assert "setup DIR --remove C" in " ".join(map(str, format_statuses(responses, 200)))
+    assert "setup DIR --remove C" in " ".join(map(str, format_statuses(typed(responses), 200)))
 
 
 # -------------------------------------------------------------------------------- the configuration

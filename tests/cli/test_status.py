@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.statuses import typed
 
 from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.cli.status import format_statuses, statuses_as_json
@@ -41,7 +42,7 @@ WRONG_CLUSTER = OtherServerError(
 
 def status_lines(width: int, **responses: dict[str, Any] | ClientError) -> list[str]:
     """Return the output lines for the *responses*, which are keyed by server name."""
-    return [line.plain for line in format_statuses(responses, width)]
+    return [line.plain for line in format_statuses(typed(responses), width)]
 
 
 def test_servers_on_different_chains_are_an_alarm() -> None:
@@ -56,12 +57,12 @@ def test_an_obsolete_chain_is_reported_even_if_its_successor_is_unreachable(tmp_
     (tmp_path / "cluster.chain").write_text(
         encode_successor(SuccessorChain("9c61.2", "9c61", 10**15))
     )
-    successor = {**SERVING, "chain": "9c61.2", "link": 10**15}
+    successor = {**SERVING, "chain": "9c61.2", "succeeds": "9c61", "link": 10**15}
 
     for first, config in ((DEAD, "cluster.toml"), (successor, "other.toml")):
         responses: Any = {"A": first, "B": SERVING, "C": SERVING}
         marked = statuses_as_json(
-            mark_obsolete_chains(responses, ChainRecord(tmp_path / config, []))
+            mark_obsolete_chains(typed(responses), ChainRecord(tmp_path / config, []))
         )
 
         message = marked["B"]["alarms"]["MultipaxosTwoChains"]
@@ -75,7 +76,7 @@ def test_differing_users_are_an_alarm_and_non_members_are_named() -> None:
     non_members = [{"uid": "C", "host": "10.0.0.3"}]
     responses = {uid: {**SERVING, "users": uid, "outsiders": non_members} for uid in "AB"}
 
-    assert "MultipaxosUsersDiffer" in statuses_as_json(responses)["A"]["alarms"]
+    assert "MultipaxosUsersDiffer" in statuses_as_json(typed(responses))["A"]["alarms"]
     assert (
         status_lines(200, **responses)[-1]
         == "C is not a member, but sends messages from 10.0.0.3: stop it, or add it."
@@ -176,8 +177,8 @@ def test_tolerating_no_further_failure_is_an_alarm(
 def test_only_servers_with_state_count_toward_the_quorum(
     others: tuple[Any, Any], is_enough: bool
 ) -> None:
-    assert has_quorum({"A": HEALTHY_MEMBER, "B": others[0], "C": others[1]}) is is_enough
-    assert not has_quorum({"A": WITHOUT_STATE, "B": WITHOUT_STATE, "C": DEAD})
+    assert has_quorum(typed({"A": HEALTHY_MEMBER, "B": others[0], "C": others[1]})) is is_enough
+    assert not has_quorum(typed({"A": WITHOUT_STATE, "B": WITHOUT_STATE, "C": DEAD}))
 
 
 def test_a_lost_quorum_is_an_alarm() -> None:
@@ -208,8 +209,8 @@ def test_an_inaccessible_server_counts_toward_the_quorum_if_a_peer_reaches_it() 
         "B       takes part (heard by A), but cannot be asked: the password is wrong",
         f"C       takes part (heard by A), but cannot be asked: {DEAD}",
     ]
-    assert has_quorum({"A": connected_peer, "B": AUTH_FAILED, "C": DEAD}) is True
-    report = statuses_as_json({"A": connected_peer, "B": AUTH_FAILED, "C": DEAD})
+    assert has_quorum(typed({"A": connected_peer, "B": AUTH_FAILED, "C": DEAD})) is True
+    report = statuses_as_json(typed({"A": connected_peer, "B": AUTH_FAILED, "C": DEAD}))
     assert report["B"]["heard_by"] == ["A"]
 
 
@@ -223,8 +224,8 @@ def test_quorum_is_unknown_if_servers_refuse_login_and_no_peer_reaches_them() ->
         "C       runs, but cannot be asked: the password is wrong",
         "It is unknown whether these servers take part: B, C.",
     ]
-    assert has_quorum({"A": isolated, "B": AUTH_FAILED, "C": AUTH_FAILED}) is None
-    assert has_quorum({"A": AUTH_FAILED, "B": AUTH_FAILED, "C": AUTH_FAILED}) is None
+    assert has_quorum(typed({"A": isolated, "B": AUTH_FAILED, "C": AUTH_FAILED})) is None
+    assert has_quorum(typed({"A": AUTH_FAILED, "B": AUTH_FAILED, "C": AUTH_FAILED})) is None
 
 
 def test_releases_and_an_unfinished_upgrade_are_shown() -> None:
@@ -255,7 +256,7 @@ def test_alarms_use_the_quorum_sizes_of_the_chain() -> None:
 def test_json_lists_each_alarm_by_name() -> None:
     full = {**HEALTHY_MEMBER, "alarms": {"MultipaxosDiskNearlyFull": "has 0.1 GB of disk left"}}
 
-    report = statuses_as_json({"A": full, "B": HEALTHY_MEMBER, "C": DEAD})
+    report = statuses_as_json(typed({"A": full, "B": HEALTHY_MEMBER, "C": DEAD}))
 
     assert report["A"]["alarms"].keys() == {"MultipaxosDiskNearlyFull", "MultipaxosNoSpareServer"}
     assert report["B"]["alarms"].keys() == {"MultipaxosNoSpareServer"}

@@ -7,6 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from tests.statuses import typed
 
 from multipaxos.client import NotReachableError
 from multipaxos.django import copy_conditions
@@ -186,7 +187,7 @@ def test_a_processor_with_a_weak_memory_order_is_refused(monkeypatch):
 def status(voters="abc", **copies):
     return {
         "members": [{"uid": uid, "votes": uid in voters} for uid in {*"ab", *voters}],
-        "local_copies": {"problem": "", "has_table": False, **copies},
+        "local_copies": {"databases": [], "problem": "", "has_table": False, **copies},
     }
 
 
@@ -213,6 +214,6 @@ def test_the_members_decide_why_replica_a_has_no_copies(monkeypatch, tmp_path, a
     monkeypatch.setattr(copy_conditions, "find_local_entry", lambda _: SimpleNamespace(uid="a"))
     settings = SimpleNamespace(directory=tmp_path)
 
-    found = copy_conditions.why_no_copies(settings, {"a": a, "b": b, "c": c})
+    found = copy_conditions.why_no_copies(settings, typed({"a": a, "b": b, "c": c}))
 
     assert found is None if reason is None else found.startswith(reason)

@@ -1,12 +1,12 @@
 """``multipaxos ready``, the readiness probe that lets a rolling update continue."""
 
-import json
 from itertools import count
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 from harness.virtual.cluster import Cluster
+from tests.statuses import status_with
 
 from multipaxos.cli import main
 from multipaxos.joining import identity, readiness
@@ -14,7 +14,7 @@ from multipaxos.joining.directory import ServerStatus, write_status
 from multipaxos.joining.peer_list import ResolvedAddresses
 from multipaxos.joining.readiness import ProbeResult
 
-UNREACHABLE = ProbeResult({}, failure="Connection refused")
+UNREACHABLE = ProbeResult(status_with(), failure="Connection refused")
 
 
 class Deployment:
@@ -23,14 +23,14 @@ class Deployment:
     def __init__(self, directory: Path):
         self.directory = directory
         self.dns = ResolvedAddresses(local=("10.0.0.1",))
-        self.status = json.loads(Cluster().server.status())
+        self.status = Cluster().server.status().to_dict()
         for member in self.status["members"]:
             member["uid"] = member["client"] = member["uid"].lower()
         self.probe_results = dict.fromkeys("abc", self.probe_result())
 
     def probe_result(self, connected_peers="abc", **overrides):
         """Return the probe result of a server whose status has these *overrides*."""
-        return ProbeResult(self.status | overrides, [*connected_peers])
+        return ProbeResult(status_with(**self.status | overrides), [*connected_peers])
 
     def run_ready(self, **overrides):
         """Return the exit code and the output of the command, in the replica a."""

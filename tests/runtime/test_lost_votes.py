@@ -1,7 +1,5 @@
 """What servers log and ``multipaxos status`` advises when a majority has lost its disks."""
 
-import json
-
 import pytest
 from harness.virtual.cluster import Cluster
 
@@ -11,7 +9,7 @@ from multipaxos.health.alarms import LOST_MAJORITY_ADVICE, lost_majority_advice
 
 def status_advice(cluster: Cluster) -> str:
     """Return what ``multipaxos status`` advises."""
-    statuses = {uid: json.loads(server.status()) for uid, server in cluster.servers.items()}
+    statuses = {uid: server.status() for uid, server in cluster.servers.items()}
     return lost_majority_advice(statuses)
 
 
@@ -29,7 +27,7 @@ def test_all_servers_report_that_a_majority_has_lost_its_state(
     assert "waiting cannot help" in status_advice(cluster)
     # That command forces a new cluster from the state of one surviving server.
     assert "'multipaxos recover'" in status_advice(cluster)
-    statuses = {uid: json.loads(server.status()) for uid, server in cluster.servers.items()}
+    statuses = {uid: server.status() for uid, server in cluster.servers.items()}
     assert choose_survivor(statuses) == "C"
 
 

@@ -13,7 +13,7 @@ CURE = "'multipaxos upgrade finish'"
 
 
 def finish_upgrade(cluster: Cluster) -> None:
-    since = json.loads(cluster.server.status())["charter_since"]
+    since = cluster.server.status().to_dict()["charter_since"]
     cluster.ask(f"MULTIPAXOS RULES SET {since} machine_version {NEWEST_VERSION}")
     cluster.run_until_serving()
 

@@ -6,7 +6,6 @@ that wrote them. The first release stored no charter. Its SQLite archive has a m
 data ("dictionary"). Its JSON archive has no master ("plain") and a single value ("register").
 """
 
-import json
 import shutil
 import tarfile
 from contextlib import closing
@@ -225,6 +224,6 @@ def test_the_first_clusters_continue_and_learn_their_members(
     cluster = start_old_cluster(directory, is_held=is_held, state=state)
 
     assert [cluster.ask(read, uid) for uid in "ABC"] == ["after"] * 3
-    status = json.loads(cluster.server.status())
+    status = cluster.server.status().to_dict()
     assert [member["uid"] for member in status["members"] if member["votes"]] == [*"ABC"]
     assert status["rules"]["quota_mib"] > 0

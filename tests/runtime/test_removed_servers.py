@@ -4,7 +4,6 @@ Tests what happens when a server returns that is no longer a member of its clust
 Either the server was removed, or a survivor forced a new cluster with a new chain (a recovery).
 """
 
-import json
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -290,7 +289,7 @@ def test_a_removed_server_serves_no_data(cluster: EncryptedCluster, is_key_chang
     for command in ("STALE GET key", "HISTORY 9", "BACKUP STALE", "WATCH 0 0 key"):
         assert str(cluster.ask(f"MULTIPAXOS {command}", "C")) == NOT_A_MEMBER_ERROR
     assert str(cluster.ask("GET key", "C")) == NOT_A_MEMBER_ERROR
-    status = json.loads(cluster.servers["C"].status())
+    status = cluster.servers["C"].status().to_dict()
     assert (status["phase"], status["value"]) == ("removed", None)
     assert b"after" not in (cluster.directory / "C/C.state").read_bytes()
 
@@ -318,10 +317,10 @@ def test_a_non_member_shows_in_the_status_and_only_later_as_an_alarm(
 
     cluster.run(30)
 
-    assert json.loads(member.status())["outsiders"] == [{"uid": uid, "host": "127.0.0.1"}]
+    assert member.status().to_dict()["outsiders"] == [{"uid": uid, "host": "127.0.0.1"}]
     assert member.alarms().keys() <= {"MultipaxosDiskNearlyFull"}
     cluster.run(15)
     assert f"{uid} at 127.0.0.1" in member.alarms()["MultipaxosOutsiderCalls"]
     cluster.stop(uid)
     cluster.run(11)
-    assert json.loads(member.status())["outsiders"] == []
+    assert member.status().to_dict()["outsiders"] == []

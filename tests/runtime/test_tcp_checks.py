@@ -1,7 +1,5 @@
 """A firewall that blocks TCP between the servers is reported before a large write needs TCP."""
 
-import json
-
 import pytest
 from harness.virtual.cluster import UIDS, Cluster
 from harness.virtual.monitored_server import samples
@@ -48,7 +46,7 @@ def test_the_log_the_status_and_the_metrics_name_the_server_and_its_port(caplog)
 
     message = "cannot reach B on port 7102 by TCP"
     assert message in caplog.text
-    assert json.loads(server.status())["alarms"][ALARM].startswith(message)
+    assert server.status().to_dict()["alarms"][ALARM].startswith(message)
     assert samples(server.metrics)["peer_tcp_blocked{B,7102}"] == 1
     assert server.why_not_ready() is None
 

@@ -4,7 +4,6 @@ The newest users' file reaches all servers through the chain, and an older file 
 The user "leaver" is in ``OLD_FILE`` but not in ``NEW_FILE``.
 """
 
-import json
 import os
 from dataclasses import replace
 from pathlib import Path
@@ -102,7 +101,7 @@ def test_a_restored_old_file_is_ignored_and_reported(tmp_path: Path, old: str) -
 
     cluster.write_and_reload("ABC", old, modified_at=2 * NOW_MS)
 
-    status = json.loads(cluster.server.status())
+    status = cluster.server.status().to_dict()
     assert cluster.servers_accepting("leaver") == ""
     assert status["users_file"] == edition_of(old).file.digest != status["users"]
     assert sum("ignores its users' file" in warning for warning in cluster.warnings) == 3
@@ -133,7 +132,7 @@ def test_the_newest_unversioned_file_wins_at_the_upgrade(tmp_path: Path) -> None
     assert cluster.servers_accepting("leaver") == "AC"
 
     # Change a replicated setting. The command names the link of the charter's last change.
-    since = json.loads(cluster.server.status())["charter_since"]
+    since = cluster.server.status().to_dict()["charter_since"]
     cluster.as_admin("MULTIPAXOS", "RULES", "SET", since, "machine_version", 9)
     cluster.run(RELOAD_SECONDS)
 
@@ -204,7 +203,7 @@ def test_password_hashes_never_leak_and_no_client_can_set_users(tmp_path: Path) 
     cluster = ClusterWithUserFiles(tmp_path, {"AB": OLD_FILE, "C": NEW_FILE}, is_traced=True)
     arguments = (
         "USERS",
-        json.loads(cluster.server.status())["charter_since"],
+        cluster.server.status().to_dict()["charter_since"],
         2 * NOW_MS,
         0,
         "0" * 8,

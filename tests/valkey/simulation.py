@@ -78,7 +78,8 @@ class FakeClusterClient:
         simulation = self.simulation
         return await self._call(
             lambda: {
-                "rules": {"quota_mib": simulation.quota_mib},  # The replicated settings.
+                "uid": "A",
+                "rules": {"sessions_max": 1, "quota_mib": simulation.quota_mib},
                 "quota_used_bytes": quota_bytes(simulation.keys),
             },
             timeout_seconds,

@@ -265,7 +265,7 @@ def test_sentinel_flags_a_follower_that_is_cut_off(
 def test_status_names_two_servers_that_do_not_answer_each_other(cluster: Cluster) -> None:
 
     def warnings() -> list[str]:
-        statuses = {uid: json.loads(server.status()) for uid, server in cluster.servers.items()}
+        statuses = {uid: server.status() for uid, server in cluster.servers.items()}
         return [line.plain for line in alarm_lines(statuses, width=200)]
 
     cluster.blocked = {("C", "A")}

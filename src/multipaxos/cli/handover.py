@@ -1,7 +1,6 @@
 """``multipaxos handover``: move mastership to another server while the cluster runs."""
 
 import time
-from collections.abc import Mapping
 
 import click
 
@@ -13,8 +12,11 @@ from multipaxos.client import ClientError
 from multipaxos.health.statuses import (
     StatusResponses,
     fetch_member_statuses,
+    fetch_status,
+    newest_status,
     successful_statuses,
 )
+from multipaxos.server_status import ServerStatus
 from multipaxos.trace import printable
 
 POLL_SECONDS = 0.05
@@ -58,14 +60,13 @@ def handover(targets: TargetServers, uid: str) -> None:
 def _current_master(answers: StatusResponses) -> str:
     """Return the master according to the most up-to-date server; the master must answer too."""
     statuses = successful_statuses(answers).values()
-    newest = max(statuses, key=lambda status: status["link"])
-    master: str | None = newest["master"]
+    master = newest_status(statuses).master
     if master is None:
         raise CliFailureError(
             "Not done: the cluster has no master. Servers elect one if they run with "
             "--elect-master."
         )
-    if not isinstance(answers.get(master), Mapping):
+    if not isinstance(answers.get(master), ServerStatus):
         raise CliFailureError(
             f"Not done: the master, {master}, does not answer. Try again shortly."
         )
@@ -76,13 +77,13 @@ def _await_lease(targets: TargetServers, uid: str) -> None:
     deadline = time.monotonic() + targets.timeout_seconds
     with targets.client(targets.servers[uid]) as client:
         while True:
-            status = client.status(timeout_seconds=targets.timeout_seconds)
-            if status["lease"] is not None and status["lease"]["kind"] == "held":
+            status = fetch_status(client, targets.timeout_seconds)
+            if status.holds_lease:
                 return
             if time.monotonic() > deadline:
                 raise CliFailureError(
                     f"{uid} did not take over within {targets.timeout_seconds:g} s; it knows "
-                    f"{status['master'] or 'nobody'} as the master. It must be up to date, run "
+                    f"{status.master or 'nobody'} as the master. It must be up to date, run "
                     "with --elect-master, and be reachable from the master."
                 )
             time.sleep(POLL_SECONDS)

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from itertools import chain
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,7 @@ from multipaxos.runtime.storage.backup_file import BackupError, BackupReader, op
 from multipaxos.runtime.storage.base import CorruptStateError, describe_error
 from multipaxos.runtime.storage.log_format import read_header
 from multipaxos.runtime.storage.records import SEPARATOR, read_records
+from multipaxos.units import MIB
 from multipaxos.valkey.errors import FormatError
 from multipaxos.valkey.stored_format import ClusterSpace, LogHead, StorageKeys, decode_head
 
@@ -83,7 +85,7 @@ def _summarize(reader: BackupReader) -> dict[str, Any]:
     summary = {**header_as_dict(reader.header), "bytes": reader.bytes_read}
     if is_built_in:
         summary |= {"ending": expiring_count, "databases": dict(sorted(keys_by_database.items()))}
-    space = ClusterSpace.from_status(summary | {"quota_used_bytes": used_bytes})
+    space = ClusterSpace(reader.header.rules.get("quota_mib", 0) * MIB or inf, used_bytes)
     valkeys = list(_describe_valkeys(valkey_entries, space))
     if valkeys:
         summary["valkeys"] = valkeys

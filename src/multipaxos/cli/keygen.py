@@ -116,9 +116,7 @@ def _check_servers(path: Path, keys: ClusterKeys, config: Config, timeout_second
     newest = fingerprints_of(keys)[-1]
     statuses = successful_statuses(responses)
     unreachable = [uid for uid in responses if uid not in statuses]
-    lacking_key = [
-        uid for uid, status in statuses.items() if newest not in status.get("cluster_keys", ())
-    ]
+    lacking_key = [uid for uid, status in statuses.items() if newest not in status.cluster_keys]
     if lacking_key:
         raise CliFailureError(
             f"Nothing was done: {', '.join(lacking_key)} would be locked out, "

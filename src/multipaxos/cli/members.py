@@ -26,6 +26,7 @@ from multipaxos.client.sessions.reconfiguration import NoQuorumError, QuorumAtRi
 from multipaxos.configuration.address import Address, ConfigError
 from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, shell_quote
 from multipaxos.runtime.codec import is_uid
+from multipaxos.server_status import ServerStatus
 from multipaxos.trace import printable
 
 POLL_SECONDS = 0.1
@@ -255,7 +256,7 @@ def run_admin_request(
                 raise NoResultError("refused", message) from error
             except NoMembersError as error:
                 if time.monotonic() > deadline:
-                    if store.status()["chain"]:
+                    if _status(store).chain:
                         raise
                     raise NoResultError("unreachable", "No server with a state answers.") from error
         # This server does not serve, or has no state yet, like one that is about to be added.
@@ -265,8 +266,12 @@ def run_admin_request(
         time.sleep(POLL_SECONDS)
 
 
+def _status(store: Store) -> ServerStatus:
+    return ServerStatus.from_dict(store.status())
+
+
 def _is_serving(store: Store) -> bool:
-    return store.status().get("phase") == "serving"
+    return _status(store).is_serving
 
 
 def _wait_until_voter(targets: TargetServers, uid: str, wait_seconds: float) -> None:
@@ -293,7 +298,7 @@ def _await_next_link(targets: TargetServers, uid: str, link: int, wait_seconds: 
     """Wait until a link after *link* is decided: until then the cluster may need *uid*."""
 
     def poll(store: Store) -> int | None:
-        newest: int = store.status()["link"]
+        newest = _status(store).link
         return newest if newest > link else None
 
     if _poll_members(targets, poll, wait_seconds, without=uid) is None:

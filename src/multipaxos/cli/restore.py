@@ -237,7 +237,7 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
                 "Stop all servers first, or log in with --user and --password-file."
             )
     for other, status in successful_statuses(responses).items():
-        if status["chain"]:
+        if status.chain:
             raise BadInputError(
                 f"Cluster {config.cluster} already has data, says server {other}. To go back to "
                 f"the backup, stop all servers and move their state away. To bring back {uid} "

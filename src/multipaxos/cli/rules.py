@@ -59,9 +59,9 @@ def _check_versions(targets: TargetServers, version: int) -> None:
     """Refuse a *version* of the state machine that some server's release does not support."""
     _, responses = fetch_member_statuses(targets)
     lacking = [
-        f"{uid} has only up to {status['machine_version']}"
+        f"{uid} has only up to {status.machine_version}"
         for uid, status in successful_statuses(responses).items()
-        if status["machine_version"] < version
+        if status.machine_version < version
     ]
     if lacking:
         raise BadInputError(

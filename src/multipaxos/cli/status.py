@@ -33,7 +33,7 @@ With ``--json``, each server has these fields:
 import json
 import sys
 import textwrap
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
 import click
@@ -64,10 +64,10 @@ from multipaxos.health.statuses import (
     fetch_cluster_status,
     fetch_target_statuses,
     newest_status,
-    release_of,
     successful_statuses,
 )
 from multipaxos.machines.register import Register
+from multipaxos.server_status import ServerStatus
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, SERVING_STYLE, WAITING_STYLE, uid_style
 from multipaxos.units import format_size
@@ -139,8 +139,8 @@ def _server_as_json(uid: str, responses: StatusResponses) -> dict[str, Any]:
             "reason": str(answer),
             "heard_by": peers_in_contact_with(uid, responses),
         }
-    alarms = {**cluster_alarms(responses), **(answer.get("alarms") or {})}
-    return {"reachable": True, **answer, "release": release_of(answer), "alarms": alarms}
+    alarms = {**cluster_alarms(responses), **answer.alarms}
+    return {"reachable": True, **answer.to_dict(), "alarms": alarms}
 
 
 def format_statuses(responses: StatusResponses, width: int) -> list[Text]:
@@ -170,10 +170,9 @@ def wrap_lines(message: str, style: str, width: int) -> Iterator[Text]:
 
 def _database_sizes(responses: StatusResponses) -> str:
     statuses = successful_statuses(responses).values()
-    with_sizes = [response for response in statuses if "database_bytes" in response]
-    if not with_sizes:
+    if not statuses:
         return ""
-    sizes = newest_status(with_sizes)["database_bytes"]
+    sizes = newest_status(statuses).database_bytes
     phrases = [f"database {number} has {format_size(size)}" for number, size in sizes.items()]
     return f"Size: {', '.join(phrases)}." if phrases else ""
 
@@ -183,7 +182,7 @@ def _valkey_lines(responses: StatusResponses) -> Iterator[Text]:
     statuses = successful_statuses(responses).values()
     if not statuses:
         return
-    for valkey in newest_status(statuses).get("valkeys", ()):
+    for valkey in newest_status(statuses).valkeys:
         summary, *host_lines = describe_valkey(valkey)
         for line in (f"Valkey {summary}", *host_lines):
             yield Text(printable(line))
@@ -192,7 +191,7 @@ def _valkey_lines(responses: StatusResponses) -> Iterator[Text]:
 def describe_releases(responses: StatusResponses) -> str:
     """Describe which server runs which release."""
     statuses = successful_statuses(responses)
-    releases = {uid: release_of(response) for uid, response in statuses.items()}
+    releases = {uid: response.release for uid, response in statuses.items()}
     groups = describe_by_value({uid: release for uid, release in releases.items() if release})
     return f"Release {'; '.join(groups)}." if groups else ""
 
@@ -200,14 +199,14 @@ def describe_releases(responses: StatusResponses) -> str:
 def describe_unfinished_upgrade(responses: StatusResponses) -> str:
     """Return a warning if a server has a newer state machine than the chain uses, else ""."""
     answers = successful_statuses(responses)
-    statuses = {uid: answer for uid, answer in answers.items() if answer.get("rules")}
+    statuses = {uid: answer for uid, answer in answers.items() if answer.rules}
     if not statuses:
         return ""
-    version = newest_status(statuses.values())["rules"].get("machine_version", 1)
-    if all(response.get("machine_version", 1) <= version for response in statuses.values()):
+    version = newest_status(statuses.values()).chain_version
+    if all(response.machine_version <= version for response in statuses.values()):
         return ""
     # A server can be configured to keep the chain from switching to a newer version.
-    holders = [uid for uid, answer in statuses.items() if answer.get("holds_version")]
+    holders = [uid for uid, answer in statuses.items() if answer.holds_version]
     state = f"at version {version}"
     if holders:
         state = f"held at version {version} by {format_names(holders)}"
@@ -227,7 +226,7 @@ def _table(responses: StatusResponses, width: int, *, shows_release: bool) -> li
     if shows_release and describe_releases(responses):
         titles.append(Text("release", style="bold"))
         for uid, response in statuses.items():
-            rows[uid].append(Text(printable(release_of(response) or "-")))
+            rows[uid].append(Text(printable(response.release or "-")))
     columns = zip(titles, *rows.values(), strict=True)
     widths = [max(cell.cell_len for cell in column) for column in columns]
     gaps_width = len(COLUMN_GAP) * (len(widths) - 1)
@@ -249,16 +248,16 @@ def _table(responses: StatusResponses, width: int, *, shows_release: bool) -> li
     return [header, *body] if rows else body
 
 
-def _cells(answer: Mapping[str, Any]) -> list[Text]:
-    newest_link = str(answer["link"]) if answer["link"] >= 0 else "-"
+def _cells(answer: ServerStatus) -> list[Text]:
+    newest_link = str(answer.link) if answer.link >= 0 else "-"
     return [
         _phase(answer),
         Text(newest_link),
         Text(_value(answer)),
-        Text(printable(answer["master"] or "-")),
+        Text(printable(answer.master or "-")),
         Text(_lease(answer) or "-"),
-        Text(answer["promised"] or "-"),
-        Text(answer["accepted"] or "-"),
+        Text(answer.promised or "-"),
+        Text(answer.accepted or "-"),
     ]
 
 
@@ -277,14 +276,14 @@ def _paragraphs(responses: StatusResponses, width: int) -> Iterator[Text]:
             yield from (Text(indent + line, style=style) for line in wrapped_lines[1:])
             continue
         yield Text.assemble(head, _phase(answer))
-        lease_suffix = f", lease {_lease(answer)}" if answer["lease"] else ""
+        lease_suffix = f", lease {_lease(answer)}" if answer.lease else ""
         machine = _state_machine_name(responses)
-        value = Text(f"{indent}link {answer['link']}, {machine}: {_value(answer)}")
+        value = Text(f"{indent}link {answer.link}, {machine}: {_value(answer)}")
         value.truncate(width, overflow="ellipsis")
         yield value
-        yield Text(f"{indent}master {printable(answer['master'] or '-')}{lease_suffix}")
-        promised = answer["promised"] or "-"
-        accepted = answer["accepted"] or "-"
+        yield Text(f"{indent}master {printable(answer.master or '-')}{lease_suffix}")
+        promised = answer.promised or "-"
+        accepted = answer.accepted or "-"
         yield Text(f"{indent}promised {promised}, accepted {accepted}")
 
 
@@ -295,30 +294,30 @@ def _name(uid: str) -> Text:
     return Text(uid, style=uid_style(uid))
 
 
-def _phase(answer: Mapping[str, Any]) -> Text:
-    style = SERVING_STYLE if answer["phase"] == "serving" else WAITING_STYLE
-    return Text(printable(answer["phase"]), style=style)
+def _phase(answer: ServerStatus) -> Text:
+    style = SERVING_STYLE if answer.is_serving else WAITING_STYLE
+    return Text(printable(answer.phase), style=style)
 
 
-def _lease(answer: Mapping[str, Any]) -> str:
-    lease = answer["lease"]
-    return f"{lease['kind']} {lease['seconds_left']:.1f} s" if lease else ""
+def _lease(answer: ServerStatus) -> str:
+    lease = answer.lease
+    return f"{lease.kind} {lease.seconds_left:.1f} s" if lease else ""
 
 
 def _state_machine_name(responses: StatusResponses) -> str:
     """Return the kind of state machine that all servers run, or else "value"."""
-    kinds = {response.get("state") for response in successful_statuses(responses).values()}
-    kind = kinds.pop() if len(kinds) == 1 else None
-    return printable(kind) if isinstance(kind, str) else "value"
+    kinds = {response.state for response in successful_statuses(responses).values()}
+    kind = kinds.pop() if len(kinds) == 1 else ""
+    return printable(kind) or "value"
 
 
-def _value(answer: Mapping[str, Any]) -> str:
-    if answer["value"] is None:
+def _value(answer: ServerStatus) -> str:
+    if answer.value is None:
         return "-"
-    shown = printable(answer["value"])
+    shown = printable(answer.value)
     # A register without keys reports its single string. Otherwise the value is a summary of the
     # state, such as the number of keys.
-    is_text = answer.get("state") == Register.kind and not answer.get("has_keys")
+    is_text = answer.state == Register.kind and not answer.has_keys
     return f'"{shown}"' if is_text else shown
 
 
@@ -326,11 +325,8 @@ def _describe_missing_status(
     uid: str, error: ClientError, responses: StatusResponses
 ) -> tuple[str, str]:
     """Return why *uid* has no status, and the style; a missing non-member is not an error."""
-    members = {
-        member["uid"]
-        for response in successful_statuses(responses).values()
-        for member in response.get("members") or ()
-    }
+    statuses = successful_statuses(responses).values()
+    members = {uid for status in statuses for uid in status.member_uids}
     if peers_in_contact := peers_in_contact_with(uid, responses):
         why = f"cannot be asked: {printable(str(error))}"
         return f"takes part (heard by {format_names(peers_in_contact)}), but {why}", WAITING_STYLE

@@ -6,7 +6,6 @@ of the cluster's rules.
 """
 
 from collections.abc import Iterator, Mapping
-from typing import Any
 
 import click
 
@@ -27,6 +26,7 @@ from multipaxos.health.statuses import (
     newest_status,
     successful_statuses,
 )
+from multipaxos.server_status import ServerStatus
 
 
 @click.command()
@@ -51,11 +51,11 @@ def upgrade(targets: TargetServers, step: str | None, force: bool) -> None:
     _, responses = fetch_member_statuses(targets)
     require_an_answer(responses)
     latest_status = _newest_member_status(responses)
-    members = [member["uid"] for member in latest_status["members"]]
+    members = latest_status.member_uids
     answers = successful_statuses(responses)
     statuses = {uid: status for uid, status in answers.items() if uid in members}
-    version = latest_status["rules"]["machine_version"]
-    newest = max(status["machine_version"] for status in (latest_status, *statuses.values()))
+    version = latest_status.chain_version
+    newest = max(status.machine_version for status in (latest_status, *statuses.values()))
     must_answer = [] if force else members
     obstacles = list(_obstacles(statuses, must_answer, newest))
     if step is None or newest <= version:
@@ -79,20 +79,20 @@ def upgrade(targets: TargetServers, step: str | None, force: bool) -> None:
     )
 
 
-def _newest_member_status(responses: StatusResponses) -> Mapping[str, Any]:
+def _newest_member_status(responses: StatusResponses) -> ServerStatus:
     """Return the most up-to-date status that lists the members."""
     answers = successful_statuses(responses).values()
-    statuses = [status for status in answers if status.get("members")]
+    statuses = [status for status in answers if status.members]
     if not statuses:
         raise NoResultError("failed", f"Not done: {NO_MEMBERS_MESSAGE}.")
     return newest_status(statuses)
 
 
 def _obstacles(
-    statuses: Mapping[str, Mapping[str, Any]], must_answer: list[str], version: int
+    statuses: Mapping[str, ServerStatus], must_answer: list[str], version: int
 ) -> Iterator[str]:
     """Yield what the operator must do before the chain can switch to *version*."""
-    if older := [uid for uid, status in statuses.items() if status["machine_version"] < version]:
+    if older := [uid for uid, status in statuses.items() if status.machine_version < version]:
         yield f"upgrade {format_names(older)}"
     if unreachable := [uid for uid in must_answer if uid not in statuses]:
         yield f"start or remove {format_names(unreachable)}, whose release is unknown"

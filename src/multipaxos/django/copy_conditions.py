@@ -1,7 +1,6 @@
 """Explains why a replica's processes cannot use local copies, or else allows the copies."""
 
 from collections.abc import Iterator, Mapping
-from typing import Any
 
 from multipaxos.client import Store
 from multipaxos.django.cluster_status import fetch_statuses
@@ -9,6 +8,7 @@ from multipaxos.health.statuses import StatusResponses, successful_statuses
 from multipaxos.joining.identity import ClientOnly, find_local_entry
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.machines.keyspace.copy_rule import RULE_KEY_BY_DATABASE, switch_on_command
+from multipaxos.server_status import ServerStatus
 from multipaxos.system.change_table import ChangeTable, why_unsupported
 
 STATUS_SECONDS = 3.0
@@ -25,24 +25,25 @@ def why_no_copies(settings: JoinSettings, responses: StatusResponses) -> str | N
 
 
 def _obstacles(
-    settings: JoinSettings, own_uid: str, statuses: Mapping[str, Mapping[str, Any]]
+    settings: JoinSettings, own_uid: str, statuses: Mapping[str, ServerStatus]
 ) -> Iterator[str]:
     """Yield the reasons, the most lasting first. Only the first one may be requested."""
     # The members count, and not the list of voters, which may name former or future members.
-    members = statuses.get(own_uid, {}).get("members") or ()
-    voters = [member["uid"] for member in members if member["votes"]] or [own_uid]
+    own_status = statuses.get(own_uid) or ServerStatus(uid=own_uid)
+    voters = own_status.voters or [own_uid]
     if own_uid not in voters:
         yield NO_VOTER
     for uid in voters:
-        if uid in statuses and "local_copies" not in statuses[uid]:
+        if uid in statuses and statuses[uid].local_copies is None:
             yield f"server {uid} runs a release before 0.14.0, or has lease_reads=false"
     yield from (f"server {uid} does not answer" for uid in voters if uid not in statuses)
-    if not members:
+    if not own_status.members:
         yield "its server has not joined the cluster yet"
-    own_copies = statuses[own_uid]["local_copies"]
-    if own_copies["problem"]:
-        yield f"its server {own_copies['problem']}"
-    if own_copies["has_table"] and ChangeTable.open(settings.directory) is None:
+    own_copies = own_status.local_copies
+    assert own_copies is not None, "a reason was yielded above"
+    if own_copies.problem:
+        yield f"its server {own_copies.problem}"
+    if own_copies.has_table and ChangeTable.open(settings.directory) is None:
         yield "this process does not share its server's release, user, PID namespace or clock"
 
 

@@ -1,6 +1,6 @@
 """Gathers what the admin's page shows. It reads only statuses and known keys."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime
 from typing import Any
@@ -19,6 +19,7 @@ from multipaxos.health.statuses import (
     successful_statuses,
 )
 from multipaxos.recipes.scheduling.status import ScheduleStatus, read_schedules
+from multipaxos.server_status import ServerStatus
 from multipaxos.system.clock import wall_milliseconds
 from multipaxos.units import format_size
 
@@ -47,29 +48,29 @@ def read_overview() -> dict[str, Any]:
     }
 
 
-def _voter_row(uid: str, response: Mapping[str, Any] | ClientError) -> dict[str, Any]:
+def _voter_row(uid: str, response: ServerStatus | ClientError) -> dict[str, Any]:
     if isinstance(response, ClientError):
         return {"name": uid, "state": f"does not answer: {response}", "is_bad": True}
-    is_serving = response["phase"] == "serving"
-    is_master = is_serving and response.get("master") == uid
+    is_serving = response.is_serving
+    is_master = is_serving and response.master == uid
     return {
         "name": uid,
-        "state": "serving, as the master" if is_master else response["phase"],
+        "state": "serving, as the master" if is_master else response.phase,
         "is_bad": not is_serving,
-        "link": response["link"],
-        "release": response.get("release", ""),
+        "link": response.link,
+        "release": response.release,
     }
 
 
 def _size_rows(responses: StatusResponses) -> Iterator[tuple[str, int, float | None]]:
     """Yield a label, a size and its limit."""
     answers = successful_statuses(responses).values()
-    statuses = [status for status in answers if status.get("members")]
+    statuses = [status for status in answers if status.members]
     if not statuses:
         return
     newest = newest_status(statuses)
-    yield "All data", newest["quota_used_bytes"], bytes_max(statuses)
-    sizes = {int(number): size for number, size in newest.get("database_bytes", {}).items()}
+    yield "All data", newest.quota_used_bytes, bytes_max(statuses)
+    sizes = dict(newest.database_bytes)
     parts = {0: "dicts, locks and schedules"} | options.occupied_databases()
     for number in sorted(parts | sizes):
         part = parts.get(number, "other data")

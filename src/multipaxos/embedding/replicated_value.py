@@ -1,6 +1,5 @@
 """``ReplicatedValue``: a server in the application's event loop, with a client interface."""
 
-import json
 import sys
 import warnings
 from collections import deque
@@ -457,7 +456,7 @@ class ReplicatedValue(AsyncMethods):
     async def status(self) -> dict[str, Any]:
         """Return the status of this server, as ``multipaxos status`` shows it."""
         server, _ = self._require_running()
-        return dict(json.loads(server.status()))
+        return server.status().to_dict()
 
     def watch(
         self,

@@ -1,11 +1,10 @@
 """Derives cluster-wide alarms from all servers' statuses."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from itertools import combinations
-from typing import Any
 
 from multipaxos.client import ClientError, NotReachableError, OtherServerError
+from multipaxos.client.quorum import QuorumHealth, judge_quorum
 from multipaxos.configuration.advice import (
     JOIN_CLUSTER_NAME,
     lost_quorum_advice,
@@ -14,11 +13,11 @@ from multipaxos.configuration.advice import (
 from multipaxos.errors import as_sentence
 from multipaxos.health.statuses import (
     StatusResponses,
-    has_vote,
     newest_status,
     successful_statuses,
-    voters_and_quorums,
+    voters_of,
 )
+from multipaxos.server_status import ServerStatus
 from multipaxos.trace import printable
 
 LOST_MAJORITY_ADVICE = (
@@ -27,60 +26,50 @@ LOST_MAJORITY_ADVICE = (
 )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class QuorumHealth:
-    """Which of the voting members have answered."""
-
-    voters: list[str]
-    quorum_size: int
-    """How many voters make a majority."""
-    missing: list[str]
-    unknown: list[str]
-    """
-    The voters that run but refuse the status request, and that no other server reports as in touch.
-
-    They may belong to a majority that we cannot see.
-    """
-
-    @property
-    def failures_tolerated(self) -> int:
-        """How many more voters may fail, at best; negative if the majority is lost."""
-        return len(self.voters) - len(self.missing) - self.quorum_size
-
-    def describe(self) -> str:
-        """Describe how many voters are needed, and which are missing."""
-        verb = "does" if len(self.missing) == 1 else "do"
-        return (
-            f"{self.quorum_size} of {format_names(self.voters)} must take part, "
-            f"and {format_names(self.missing)} {verb} not"
-        )
-
-
 def quorum_health(responses: StatusResponses) -> QuorumHealth | None:
     """Return which voters take part; None if there is no chain, or not all voters were queried."""
     statuses = successful_statuses(responses)
-    with_members = [
-        status
-        for status in statuses.values()
-        if status.get("members") or (status.get("chain") and "peers" in status)
-    ]
-    if not with_members:
+    with_chain = [status for status in statuses.values() if status.members or status.chain]
+    if not with_chain:
         return None
-    voters, quorums = voters_and_quorums(with_members)
+    newest = newest_status(with_chain)
+    voters = voters_of(newest)
     if not responses.keys() >= set(voters):
         return None
-    quorum_size = max(quorums.promise_size, quorums.accept_size)
-    unreachable = [
-        uid for uid in voters if uid not in statuses and not peers_in_contact_with(uid, responses)
-    ]
-    unknown = [uid for uid in unreachable if is_error_from_running_server(responses[uid])]
-    missing = {*unreachable} - {*unknown}
-    missing |= {uid for uid in voters if uid in statuses and not has_vote(statuses[uid])}
-    if len(voters) - len(missing) >= quorum_size:
+    unknown = voters_in_doubt(voters, responses)
+    missing = {uid for uid in voters if _is_unreachable(uid, responses) and uid not in unknown}
+    missing |= {uid for uid, status in statuses.items() if not status.has_vote}
+    quorum = judge_quorum(voters, newest.rules, missing=missing)
+    if quorum.failures_tolerated < 0:
         # Without a majority, every survivor is cut off, and must not count as missing for that.
-        missing |= {uid for uid in voters if uid in statuses and _is_cut_off(statuses[uid])}
-    return QuorumHealth(
-        voters=voters, quorum_size=quorum_size, missing=sorted(missing), unknown=unknown
+        return quorum
+    missing |= {uid for uid, status in statuses.items() if _is_cut_off(status)}
+    return judge_quorum(voters, newest.rules, missing=missing)
+
+
+def voters_in_doubt(voters: Iterable[str], responses: StatusResponses) -> list[str]:
+    """
+    Return the voters that run but refuse the status request, and that no other server hears.
+
+    They may belong to a majority that we cannot see.
+    """
+    return [
+        uid
+        for uid in voters
+        if _is_unreachable(uid, responses) and is_error_from_running_server(responses[uid])
+    ]
+
+
+def _is_unreachable(uid: str, responses: StatusResponses) -> bool:
+    return isinstance(responses[uid], ClientError) and not peers_in_contact_with(uid, responses)
+
+
+def describe_quorum(quorum: QuorumHealth) -> str:
+    """Describe how many voters are needed, and which are missing."""
+    verb = "does" if len(quorum.missing) == 1 else "do"
+    return (
+        f"{quorum.quorum_size} of {format_names(quorum.voters)} must take part, "
+        f"and {format_names(quorum.missing)} {verb} not"
     )
 
 
@@ -88,7 +77,7 @@ def lost_majority_advice(responses: StatusResponses) -> str:
     """Return advice for a cluster in which too few voters take part."""
     statuses = successful_statuses(responses).values()
     # These voters have lost their saved state, and so cannot vote.
-    lost_voters = {uid for status in statuses for uid in status.get("lost_votes", ())}
+    lost_voters = {uid for status in statuses for uid in status.lost_votes}
     if not lost_voters:
         return LOST_MAJORITY_ADVICE
     return f"{printable(lost_quorum_advice(sorted(lost_voters)))}."
@@ -97,7 +86,7 @@ def lost_majority_advice(responses: StatusResponses) -> str:
 def peers_in_contact_with(uid: str, responses: StatusResponses) -> list[str]:
     """Return the servers which report that voter *uid* answers them."""
     statuses = successful_statuses(responses)
-    return [peer for peer, status in statuses.items() if uid in status.get("hears", ())]
+    return [peer for peer, status in statuses.items() if uid in (status.hears or ())]
 
 
 def is_error_from_running_server(answer: object) -> bool:
@@ -115,9 +104,9 @@ def cluster_alarms(responses: StatusResponses) -> dict[str, str]:
     alarms = {}
     quorum = quorum_health(responses)
     if quorum is not None and quorum.failures_tolerated < 0:
-        alarms["MultipaxosNobodyDecides"] = f"nothing can be decided: {quorum.describe()}"
+        alarms["MultipaxosNobodyDecides"] = f"nothing can be decided: {describe_quorum(quorum)}"
     elif quorum is not None and quorum.failures_tolerated == 0 and quorum.missing:
-        message = f"one more failure, and nothing can be decided: {quorum.describe()}"
+        message = f"one more failure, and nothing can be decided: {describe_quorum(quorum)}"
         alarms["MultipaxosNoSpareServer"] = message
     if differing := _differing_users(responses):
         alarms["MultipaxosUsersDiffer"] = differing
@@ -131,7 +120,7 @@ def has_quorum(responses: StatusResponses) -> bool | None:
         return None
     if quorum is None or quorum.failures_tolerated < 0:
         return False
-    if quorum.failures_tolerated < len(quorum.unknown):
+    if quorum.failures_tolerated < len(voters_in_doubt(quorum.voters, responses)):
         return None
     return True
 
@@ -139,21 +128,21 @@ def has_quorum(responses: StatusResponses) -> bool | None:
 def describe_split_brain(responses: StatusResponses) -> str:
     """Describe the voters that are on different or superseded chains; empty if there are none."""
     statuses = successful_statuses(responses)
-    voting = {uid: status for uid, status in statuses.items() if has_vote(status)}
-    groups = describe_by_value({uid: status["chain"] for uid, status in voting.items()})
+    voting = {uid: status for uid, status in statuses.items() if status.has_vote}
+    groups = describe_by_value({uid: status.chain for uid, status in voting.items()})
     problems = []
     if len(groups) > 1:
         problems.append(f"the servers are on different chains: {'; '.join(groups)}")
     # A restore from backup, or a forced recovery after quorum loss, has replaced their chain.
-    obsolete = [uid for uid, status in voting.items() if "given_up_for" in status]
+    obsolete = [uid for uid, status in voting.items() if status.given_up_for]
     if obsolete:
         names = format_names(obsolete)
         first_status = voting[obsolete[0]]
-        successor = printable(first_status["given_up_for"])
+        successor = printable(first_status.given_up_for or "")
         problems.append(
             f"the chain at {names} was given up when the cluster was recovered or restored "
             f"as chain {successor}, so what is written there is lost: "
-            f"stop {names}{first_status.get('advice', '')}"
+            f"stop {names}{first_status.advice}"
         )
     return "; and ".join(problems)
 
@@ -166,11 +155,11 @@ def alarm_sentences(responses: StatusResponses) -> list[str]:
 def warning_sentences(responses: StatusResponses) -> Iterator[str]:
     """Yield the lesser problems, and the alarms of single servers."""
     quorum = quorum_health(responses)
-    if quorum is not None and quorum.unknown:
-        yield f"It is unknown whether these servers take part: {format_names(quorum.unknown)}."
+    if quorum is not None and (unknown := voters_in_doubt(quorum.voters, responses)):
+        yield f"It is unknown whether these servers take part: {format_names(unknown)}."
     statuses = successful_statuses(responses)
     if quorum is not None and len(quorum.voters) == 2:  # noqa: PLR2004 - as the warning says
-        cluster = newest_status(statuses.values()).get("cluster", "")
+        cluster = newest_status(statuses.values()).cluster
         yield as_sentence(two_voters_warning(cluster))
     yield from _broken_routes(responses)
     if message := why_not_bootstrapped(responses):
@@ -178,24 +167,24 @@ def warning_sentences(responses: StatusResponses) -> Iterator[str]:
     yield from _non_member_warnings(responses)
     yield from _ignored_users_warnings(responses)
     for uid, status in statuses.items():
-        for message in (status.get("alarms") or {}).values():
+        for message in status.alarms.values():
             yield f"{printable(uid)} {printable(message)}."
     # `multipaxos lab`, the teaching tool, starts its servers with fault injection.
-    faulty = [uid for uid, status in statuses.items() if status.get("fault_layer", "off") != "off"]
+    faulty = [uid for uid, status in statuses.items() if status.fault_layer != "off"]
     if faulty:
         message = "These servers were started for the lab and may lose messages on purpose"
         yield f"{message}: {format_names(faulty)}."
 
 
-def _is_cut_off(status: Mapping[str, Any]) -> bool:
-    return "MultipaxosServerMissing" in (status.get("alarms") or {})
+def _is_cut_off(status: ServerStatus) -> bool:
+    return "MultipaxosServerMissing" in status.alarms
 
 
 def _broken_routes(responses: StatusResponses) -> Iterator[str]:
     """Warn of pairs that cannot reach each other. A server that is cut off has its own alarm."""
     statuses = successful_statuses(responses).items()
     unreachable_peers = {
-        uid: status.get("peers_gone", ()) for uid, status in statuses if not _is_cut_off(status)
+        uid: status.peers_gone for uid, status in statuses if not _is_cut_off(status)
     }
     for first, second in combinations(unreachable_peers, 2):
         if first in unreachable_peers[second] and second in unreachable_peers[first]:
@@ -206,9 +195,9 @@ def _broken_routes(responses: StatusResponses) -> Iterator[str]:
 def _differing_users(responses: StatusResponses) -> str:
     """Describe which servers have which users (ACL) file; empty if all have the same."""
     digests = {
-        uid: status.get("users") or "none"
+        uid: status.users or "none"
         for uid, status in successful_statuses(responses).items()
-        if status["phase"] != "removed"
+        if status.phase != "removed"
     }
     groups = describe_by_value(digests)
     if len(groups) <= 1:
@@ -217,10 +206,10 @@ def _differing_users(responses: StatusResponses) -> str:
     return f"the servers' users files differ: {'; '.join(groups)}. {advice}"
 
 
-def outdated_users_file_warning(status: Mapping[str, Any]) -> str:
+def outdated_users_file_warning(status: ServerStatus) -> str:
     """Return a warning if the server with this *status* has an outdated users file, else ""."""
-    file_digest = status.get("users_file")
-    cluster_digest = status.get("users")
+    file_digest = status.users_file
+    cluster_digest = status.users
     if file_digest in (None, cluster_digest):
         return ""
     return printable(
@@ -238,10 +227,10 @@ def why_not_bootstrapped(responses: StatusResponses) -> str:
         for uid in responses
         if uid not in statuses and not is_error_from_running_server(responses[uid])
     ]
-    if not (statuses and absent) or any(status.get("chain") for status in statuses.values()):
+    if not (statuses and absent) or any(status.chain for status in statuses.values()):
         return ""
     removals = " ".join(f"--remove {printable(uid)}" for uid in absent)
-    if any(status.get("cluster") == JOIN_CLUSTER_NAME for status in statuses.values()):
+    if any(status.cluster == JOIN_CLUSTER_NAME for status in statuses.values()):
         # These servers were started by applications, through multipaxos.join().
         remedy = "take any voter that is gone off the list of replicas"
     else:
@@ -264,11 +253,7 @@ def _ignored_users_warnings(responses: StatusResponses) -> Iterator[str]:
 def _non_member_warnings(responses: StatusResponses) -> Iterator[str]:
     """Yield a warning for each non-member that sends messages to the members."""
     statuses = successful_statuses(responses).values()
-    non_members = {
-        (sender["uid"], sender["host"])
-        for status in statuses
-        for sender in status.get("outsiders", ())
-    }
+    non_members = {(sender.uid, sender.host) for status in statuses for sender in status.outsiders}
     for uid, host in sorted(non_members):
         yield printable(
             f"{uid} is not a member, but sends messages from {host}: stop it, or add it."

@@ -10,13 +10,15 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from multipaxos.client import Client, ClientError, Identity
 from multipaxos.client.discovery.dns_cache import cached_host
+from multipaxos.client.quorum import judge_quorum
 from multipaxos.client.transport.blocking_backend import Connect
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import SERVERS_MAX
+from multipaxos.health.statuses import fetch_status, newest_status
 from multipaxos.joining.directory import read_status
 from multipaxos.joining.generated_files import client_credentials
 from multipaxos.joining.identity import (
@@ -33,6 +35,7 @@ from multipaxos.joining.settings import (
     JoinSettings,
 )
 from multipaxos.joining.tls import SharedSecretTlsConnector
+from multipaxos.server_status import ServerStatus
 
 CATCH_UP_POLLS = 5
 CATCH_UP_POLL_SECONDS = 0.2
@@ -49,9 +52,13 @@ class NotReadyError(ConfigError):
 class ProbeResult(NamedTuple):
     """A server's status and the voters that it can reach, or else why the probe failed."""
 
-    status: Mapping[str, Any]
+    status: ServerStatus
     reachable_voters: Collection[str] = ()
     failure: str = ""
+
+
+def _failed_probe(entry: Entry, failure: str) -> ProbeResult:
+    return ProbeResult(ServerStatus(uid=entry.uid), failure=failure)
 
 
 def check_ready(settings: JoinSettings, timeout_seconds: float) -> str:
@@ -80,12 +87,12 @@ def check_ready(settings: JoinSettings, timeout_seconds: float) -> str:
     if voters and (isinstance(local_entry, ClientOnly) or local_entry.uid not in voters):
         return f"this replica is not among the voters, {', '.join(voters)}"
     if isinstance(local_entry, Entry):
-        local_result = results.get(local_entry.uid, ProbeResult({}, failure="it is not listed"))
+        local_result = results.get(local_entry.uid, _failed_probe(local_entry, "it is not listed"))
         _check_server(settings, local_entry, local_result)
     if isinstance(local_entry, ClientOnly) or not voters:
         # No server reports a bootstrapped ("founded") cluster.
         states = (
-            f"{uid}: {result.failure or result.status['phase']}" for uid, result in results.items()
+            f"{uid}: {result.failure or result.status.phase}" for uid, result in results.items()
         )
         problem = f"no server of a founded cluster answers ({'; '.join(states)})"
         raise NotReadyError(f"{problem}. {FOUNDING_ADVICE}")
@@ -100,9 +107,9 @@ def readiness_problems(
 ) -> Iterator[str]:
     """Yield why a quorum cannot rely on the voter *local_uid*, which has answered its probe."""
     status = results[local_uid].status
-    if status["phase"] != "serving":
-        yield f"{local_uid} does not serve ({status['phase']})"
-    if alarm := status["alarms"].get("MultipaxosServerMissing"):
+    if not status.is_serving:
+        yield f"{local_uid} does not serve ({status.phase})"
+    if alarm := status.alarms.get("MultipaxosServerMissing"):
         yield f"{local_uid} {alarm}"
     responding = {
         uid: result for uid, result in results.items() if uid in voters and not result.failure
@@ -132,16 +139,17 @@ def _check_caught_up(
     other voters were a moment ago.
     """
     links = {
-        uid: result.status["link"]
+        uid: result.status.link
         for uid, result in results.items()
-        if uid in voters and result.status.get("members")
+        if uid in voters and result.status.members
     }
     # A catch-up can fill the network, so that the probes of the other voters time out.
-    if len(links) <= len(voters) / 2:
-        unprobed = sorted(set(voters) - set(links))
+    rules = results[local_uid].status.rules
+    quorum = judge_quorum([*voters], rules, missing=set(voters) - set(links))
+    if quorum.failures_tolerated < 0:
         raise NotReadyError(
             f"cannot tell whether {local_uid} has caught up, without an answer from "
-            f"{', '.join(unprobed)}"
+            f"{', '.join(quorum.missing)}"
         )
     newest_link = max(links.values())
     local_link = links[local_uid]
@@ -150,9 +158,9 @@ def _check_caught_up(
             break
         time.sleep(CATCH_UP_POLL_SECONDS)
         result = probe_again()
-        if not result.status.get("members"):
+        if not result.status.members:
             break
-        local_link = result.status["link"]
+        local_link = result.status.link
     if local_link < newest_link:
         raise NotReadyError(f"{local_uid} is catching up: at link {local_link} of {newest_link}")
 
@@ -175,12 +183,11 @@ def _check_server(settings: JoinSettings, local_entry: Entry, result: ProbeResul
 
 def _voter_addresses(results: Mapping[str, ProbeResult]) -> dict[str, str | None]:
     """Return each voter's address for clients, according to the server with the most links."""
-    initialized = [result.status for result in results.values() if result.status.get("members")]
+    initialized = [result.status for result in results.values() if result.status.members]
     if not initialized:
         return {}
-    newest_status = max(initialized, key=lambda status: status["link"])
-    members = newest_status["members"]
-    return {member["uid"]: member["client"] for member in members if member["votes"]}
+    members = newest_status(initialized).members or ()
+    return {member.uid: member.client for member in members if member.votes}
 
 
 def _probe_all(
@@ -194,13 +201,13 @@ def _probe(connect: Connect, seconds: float, entry: Entry) -> ProbeResult:
     identities = {(entry.host, entry.port): Identity(CLUSTER_NAME, entry.uid)}
     try:
         with Client([*identities], identities=identities, connect=connect) as client:
-            status = client.status(timeout_seconds=seconds)
+            status = fetch_status(client, seconds)
             reachable_voters: Collection[str] = ()
-            if status["members"]:
+            if status.members:
                 reachable_voters = client.voters_heard(timeout_seconds=seconds)
     except ClientError as error:
         failure = str(error)
         if not cached_host(entry.host).is_resolved:
             failure += f" (DNS gave no address for {entry.host})"
-        return ProbeResult({}, failure=failure)
+        return _failed_probe(entry, failure)
     return ProbeResult(status, reachable_voters)

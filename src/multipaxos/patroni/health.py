@@ -13,6 +13,7 @@ from threading import Event
 
 from multipaxos.client import ClientError, Store
 from multipaxos.client.member_list import MemberList
+from multipaxos.client.quorum import judge_quorum
 from multipaxos.client.sessions.reconfiguration import (
     fetch_member_list,
     to_charter,
@@ -101,8 +102,9 @@ def fault_tolerance_warning(
         if member.votes and member.link is not None and member.link <= link_before_probes:
             reason = "sends messages, but does not keep up: a firewall may block its peer port"
             absent.setdefault(member.uid, f"{member.uid} {reason}")
-    needed = max(membership.quorums.promise_size, membership.quorums.accept_size)
-    spare_voters = len(membership.voters) - len(absent) - needed
+    quorum = judge_quorum(membership.voters, membership.rules, missing=absent)
+    needed = quorum.quorum_size
+    spare_voters = quorum.failures_tolerated
     if spare_voters > 0:
         return ""
     state = "has stopped" if spare_voters < 0 else "stops at the next failure"

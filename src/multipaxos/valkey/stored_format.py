@@ -9,15 +9,15 @@ Only ``head``, ``snapshot/N`` and ``log/N`` hold data. To reconstruct it, load t
 committed chunks as one RDB file, and apply the log from the snapshot's offset on.
 """
 
-from collections.abc import Mapping
 from math import inf
-from typing import Any, NamedTuple, Self
+from typing import NamedTuple, Self
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
 from multipaxos.configuration.address import Address
+from multipaxos.server_status import ServerStatus
 from multipaxos.valkey.errors import ForeignHeadError, FormatError
 
 FORMAT = 1
@@ -184,12 +184,10 @@ class ClusterSpace(NamedTuple):
     used_bytes: int = 0
 
     @classmethod
-    def from_status(cls, status: Mapping[str, Any]) -> Self:
-        """Read a server's *status*. A server of release 0.8.0 reports only the quota."""
-        replicated_settings = status.get("rules") or {}
-        quota = replicated_settings.get("quota_mib", 0) * 2**20 or inf
-        limit = min(quota, status.get("memory_for_state_bytes", inf))
-        return cls(limit, status.get("quota_used_bytes", 0))
+    def from_status(cls, status: ServerStatus) -> Self:
+        """Read a server's *status*."""
+        limit = min(status.quota_mib * 2**20 or inf, status.memory_for_state_bytes or inf)
+        return cls(limit, status.quota_used_bytes)
 
     @property
     def free_bytes(self) -> float:

@@ -24,6 +24,7 @@ from multipaxos.client import (
     RefusedError,
 )
 from multipaxos.front_end.log import Log
+from multipaxos.server_status import ServerStatus
 from multipaxos.valkey.errors import (
     ClusterFullError,
     FencedError,
@@ -97,11 +98,12 @@ class StoredLog:
         head, _ = await self._read_with_head()
         return head
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self) -> ServerStatus:
         """Return the status of a server."""
-        return await self._call_with_retries(
+        fields = await self._call_with_retries(
             lambda store, timeout: store.status(timeout_seconds=timeout)
         )
+        return ServerStatus.from_dict(fields)
 
     async def chain(self) -> str:
         """Return the chain that our reads come from. A status may be another server's."""

@@ -10,9 +10,12 @@ from typing import Any
 
 import pytest
 
+from multipaxos.instruments.cli.cluster_lab import card_of
 from multipaxos.instruments.lab.live import LiveCluster
+from multipaxos.instruments.lab.live.cards import Card
 from multipaxos.instruments.lab.live.stream import REORDER_WINDOW_SECONDS, EventStream, TraceTail
 from multipaxos.machines.charter import Charter, Member, Rules
+from multipaxos.server_status import ServerStatus
 from multipaxos.trace import TraceEvent, plain
 from multipaxos.trace.events import VERSION
 from multipaxos.trace.file import FileSink, format_line
@@ -48,15 +51,15 @@ class FakeProcesses:
 
     def __init__(self) -> None:
         self.states = dict.fromkeys(SERVERS, "up")
-        self.statuses: dict[str, dict[str, Any]] = {}
+        self.statuses: dict[str, ServerStatus] = {}
         self.actions: list[tuple[str, str]] = []
         self.input_lines: list[tuple[str, Any]] = []
 
     def state(self, uid: str) -> str:
         return self.states[uid]
 
-    def status(self, uid: str) -> dict[str, Any] | None:
-        return self.statuses.get(uid)
+    def card(self, uid: str) -> Card | None:
+        return card_of(self.statuses[uid]) if uid in self.statuses else None
 
     def strike(self, action: str, uid: str) -> None:
         after = {"kill": "down", "restart": "up", "pause": "paused", "resume": "up"}
@@ -213,8 +216,8 @@ def test_a_new_page_gets_the_newest_link_of_an_idle_cluster(
 # -- cards -----------------------------------------------------------------------------------------
 
 
-def status(**fields: object) -> dict[str, Any]:
-    return {"link": 4, "value": "x", "has_keys": False, "lease": None} | fields
+def status(**fields: object) -> ServerStatus:
+    return ServerStatus.from_dict({"uid": "A", "link": 4, "value": "x"} | fields)
 
 
 @pytest.mark.parametrize(
@@ -225,8 +228,8 @@ def status(**fields: object) -> dict[str, Any]:
         ({"value": ""}, {"value": '""'}),
         ({"value": "2 keys", "has_keys": True}, {"value": "2 keys"}),
         ({"link": -1, "value": None}, {"link": None, "value": ""}),
-        ({"lease": {"kind": "held"}}, {"is_master": True}),
-        ({"lease": {"kind": "respected"}}, {"is_master": False}),
+        ({"lease": {"kind": "held", "seconds_left": 1}}, {"is_master": True}),
+        ({"lease": {"kind": "respected", "seconds_left": 1}}, {"is_master": False}),
     ],
 )
 def test_a_card_shows_the_status_of_its_server(
@@ -240,7 +243,7 @@ def test_a_card_shows_the_status_of_its_server(
 
 
 def test_a_silent_server_keeps_its_value_but_not_its_lease(harness: LiveHarness) -> None:
-    harness.processes.statuses["A"] = status(lease={"kind": "held"})
+    harness.processes.statuses["A"] = status(lease={"kind": "held", "seconds_left": 1})
     harness.live.events_since(0)
     del harness.processes.statuses["A"]
 

@@ -43,15 +43,17 @@ def add_valkey_details(responses: StatusResponses, targets: TargetServers) -> St
         return responses
     newest = newest_status(statuses.values())
     serving = {uid: server for uid, server in targets.servers.items() if uid in statuses}
-    valkeys = [dict(valkey) for valkey in newest.get("valkeys", ())]
-    if serving and newest["phase"] == "serving":
+    valkeys = [dict(valkey) for valkey in newest.valkeys]
+    if serving and newest.is_serving:
         for valkey in valkeys:
             with suppress(ClientError):
                 database_targets = replace(targets, servers=serving, database=valkey["database"])
                 keys = StorageKeys(valkey["name"])
                 space = ClusterSpace.from_status(newest)
                 valkey.update(_read_valkey_status(database_targets, keys, space))
-    detailed = {uid: status | {"valkeys": valkeys} for uid, status in statuses.items() if valkeys}
+    detailed = {
+        uid: replace(status, valkeys=valkeys) for uid, status in statuses.items() if valkeys
+    }
     return {**responses, **detailed}
 
 

@@ -3,7 +3,6 @@
 import re
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
 
 from multipaxos.cli.deployment.folder import Deployment
 from multipaxos.cli.framework.entry_point import CliFailureError
@@ -23,6 +22,7 @@ from multipaxos.health.statuses import (
 )
 from multipaxos.machines import MACHINES
 from multipaxos.machines.version_gates import OLDEST_SERVED_VERSION
+from multipaxos.server_status import ServerStatus
 from multipaxos.trace import printable
 
 MACHINE_VERSIONS = {
@@ -57,8 +57,8 @@ def refuse_unknown_keys(deployment: Deployment, responses: StatusResponses) -> N
     if path is None or path.parent != deployment.folder:
         return
     statuses = successful_statuses(responses).values()
-    serving = [status for status in statuses if status["phase"] == "serving"]
-    used = {name for status in serving for name in status.get("cluster_keys", ())}
+    serving = [status for status in statuses if status.is_serving]
+    used = {name for status in serving for name in status.cluster_keys}
     if used and used.isdisjoint(fingerprints_of(read_keys(path))):
         raise CliFailureError(
             f"{path} has none of the keys that the servers use, so this may be an old copy of the "
@@ -73,7 +73,7 @@ def check_release(wheel: str, responses: StatusResponses) -> bool:
         return False
     major, minor = map(int, release.groups())
     wheel_version = MACHINE_VERSIONS.get((major, minor))
-    statuses = [status for status in successful_statuses(responses).values() if status.get("rules")]
+    statuses = [status for status in successful_statuses(responses).values() if status.rules]
     if not (wheel_version and statuses):
         return False
     # The version of a user-defined state machine does not depend on the wheel.
@@ -112,7 +112,7 @@ def why_unsafe_to_stop(uid: str, responses: StatusResponses) -> str | None:
     if why := _why_no_rolling_upgrade(statuses):
         return why
     voters, quorums = voters_and_quorums(statuses.values())
-    serving = {name for name, status in statuses.items() if status["phase"] == "serving"}
+    serving = {name for name, status in statuses.items() if status.is_serving}
     others = [name for name in voters if name != uid]
     missing = [name for name in others if name not in serving]
     is_idle = uid not in voters or uid in statuses.keys() - serving
@@ -123,7 +123,7 @@ def why_unsafe_to_stop(uid: str, responses: StatusResponses) -> str | None:
     return f"without it and {names}, nothing could be decided; --force restarts it anyway"
 
 
-def _why_no_rolling_upgrade(statuses: Mapping[str, Mapping[str, Any]]) -> str | None:
+def _why_no_rolling_upgrade(statuses: Mapping[str, ServerStatus]) -> str | None:
     """Return why a server of this release would not serve beside the servers with *statuses*."""
     old_servers = [uid for uid, status in statuses.items() if _is_too_old(status)]
     if old_servers:
@@ -141,26 +141,24 @@ def _why_no_rolling_upgrade(statuses: Mapping[str, Mapping[str, Any]]) -> str | 
     return None
 
 
-def _is_too_old(status: Mapping[str, Any]) -> bool:
+def _is_too_old(status: ServerStatus) -> bool:
     """Return whether the server runs 0.9.0 or earlier. The oldest do not report their release."""
-    return re.match(r"0\.\d\.", status.get("release", "0.4.0")) is not None
+    return not status.release or re.match(r"0\.\d\.", status.release) is not None
 
 
-def _built_in_version(statuses: Iterable[Mapping[str, Any]]) -> int | None:
+def _built_in_version(statuses: Iterable[ServerStatus]) -> int | None:
     """Return the chain's version of a built-in state machine; None if there is none."""
     # "state" is the kind of state machine.
-    built_in = [
-        status for status in statuses if status.get("rules") and status["state"] in MACHINES
-    ]
-    return max((status["rules"]["machine_version"] for status in built_in), default=None)
+    built_in = [status for status in statuses if status.rules and status.state in MACHINES]
+    return max((status.chain_version for status in built_in), default=None)
 
 
 def _member_uids(responses: StatusResponses) -> list[str]:
     statuses = successful_statuses(responses).values()
-    with_members = [status for status in statuses if status.get("members")]
+    with_members = [status for status in statuses if status.members]
     if not with_members:
         return []
-    return [member["uid"] for member in newest_status(with_members)["members"]]
+    return newest_status(with_members).member_uids
 
 
 # -------------------------------------------------------------------------------------------- after
@@ -175,15 +173,14 @@ def why_unhealthy(uid: str, responses: StatusResponses) -> str | None:
             return None
         return f"cannot be asked: {printable(str(status))}"
     # A restore from a backup, or a forced recovery after quorum loss, has replaced its chain.
-    if "given_up_for" in status:
-        message = f"keeps a chain that was given up for {status['given_up_for']}"
-        return printable(message + status.get("advice", ""))
+    if status.given_up_for:
+        message = f"keeps a chain that was given up for {status.given_up_for}"
+        return printable(message + (status.advice or ""))
     if members and uid not in members:
         return None
-    alarms = status.get("alarms", {})
-    problems = [message for name, message in alarms.items() if name in FAILING_ALARMS]
-    if status["phase"] != "serving":
-        problems.append(f"does not serve ({status['phase']})")
+    problems = [message for name, message in status.alarms.items() if name in FAILING_ALARMS]
+    if not status.is_serving:
+        problems.append(f"does not serve ({status.phase})")
     if problems:
         return printable(problems[0])
     return outdated_users_file_warning(status) or None

@@ -19,7 +19,7 @@ RESTORE_ADVICE = "Restore a backup, and repeat this. To begin again without data
 
 def why_not_to_start(hosts: Hosts, responses: StatusResponses) -> str:
     """Return a reason if the deployment has had a cluster, and no host has its data."""
-    if any(status.get("chain") for status in successful_statuses(responses).values()):
+    if any(status.chain for status in successful_statuses(responses).values()):
         return ""
     codes = {
         uid: hosts.run_installer(uid, "--check", "--has-data")
@@ -54,12 +54,12 @@ def record_cluster(
     """Record in *deployment* the origin and members that the current chain's servers report."""
     empty_servers = [] if allows_empty_cluster else _servers_of_empty_cluster(deployment, responses)
     for uid, status in successful_statuses(responses).items():
-        is_superseded = "given_up_for" in status  # By a restored or recovered chain.
-        if status["phase"] != "serving" or is_superseded or uid in empty_servers:
+        is_superseded = bool(status.given_up_for)  # By a restored or recovered chain.
+        if not status.is_serving or is_superseded or uid in empty_servers:
             continue
-        origin = origin_of(status["chain"])
+        origin = origin_of(status.chain)
         deployment.record_origin(origin)
-        peer_addresses = [member.get("peer") for member in status.get("members") or ()]
+        peer_addresses = [member.peer or "" for member in status.members or ()]
         if peer_addresses and all(peer_addresses):
             deployment.record_members(origin, peer_addresses)
 
@@ -68,7 +68,7 @@ def _servers_of_empty_cluster(deployment: Deployment, responses: StatusResponses
     """Return the servers whose chain has another origin, and did not begin with a backup."""
     uids = []
     for uid, status in successful_statuses(responses).items():
-        chain = status.get("chain", "")
+        chain = status.chain
         # The id of a restored or recovered chain contains a dot.
         began_empty = chain and "." not in chain
         if deployment.origin and began_empty and origin_of(chain) != deployment.origin:

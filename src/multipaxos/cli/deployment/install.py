@@ -195,7 +195,7 @@ class Installation:
             deployment.record_successor(successor)
         deployment.save()
         # The origin is the part of a chain id that all its successors keep.
-        origins = {origin_of(status["chain"]) for status in statuses if status.get("chain")}
+        origins = {origin_of(status.chain) for status in statuses if status.chain}
         served = "several"
         if len(origins) <= 1:
             served = "".join(origins) or "unknown"

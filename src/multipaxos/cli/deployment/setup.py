@@ -46,6 +46,7 @@ from multipaxos.configuration.config import ServerConfig, format_server_tables
 from multipaxos.configuration.former_servers import UNKNOWN_ORIGIN
 from multipaxos.configuration.limits import is_cluster_name, is_uid
 from multipaxos.health.statuses import StatusResponses, fetch_target_statuses
+from multipaxos.server_status import ServerStatus
 from multipaxos.trace.descriptions.values import join_with_and
 
 PORTS = ("peer", "client", "metrics")
@@ -207,9 +208,9 @@ def _serving_among(uids: Sequence[str], deployment: Deployment) -> dict[str, str
         status = responses.get(uid)
         if isinstance(status, OtherServerError):
             continue  # A different server answers at its address.
-        if isinstance(status, dict):
-            if status["phase"] == "serving":
-                serving[uid] = origin_of(status["chain"])
+        if isinstance(status, ServerStatus):
+            if status.is_serving:
+                serving[uid] = origin_of(status.chain)
         elif accepts_connections(server.client.endpoint):
             serving[uid] = UNKNOWN_ORIGIN  # It refuses the login, or is too busy to answer.
     return serving

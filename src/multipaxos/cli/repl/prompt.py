@@ -22,6 +22,7 @@ from multipaxos.cli.repl.interpreter import Interpreter
 from multipaxos.cli.repl.tokenizer import split_line
 from multipaxos.client import ClientError
 from multipaxos.configuration.state_directory import user_directory
+from multipaxos.server_status import ServerStatus
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE
 
@@ -56,11 +57,11 @@ def _print_banner(interpreter: Interpreter) -> str:
     """Print which cluster the shell talks to; return the name for the prompt."""
     try:
         client = interpreter.store
-        status = client.status()
+        status = ServerStatus.from_dict(client.status())
     except ClientError:
         return "multipaxos"
-    cluster = printable(str(status["cluster"]))
-    kind = printable(str(status.get("state", "value")))  # The kind of state machine.
+    cluster = printable(status.cluster)
+    kind = printable(status.state)  # The kind of state machine.
     interpreter.console.print(
         Text(f'cluster {cluster}: {kind}; type "help" for the commands, Ctrl+D to quit', "dim")
     )

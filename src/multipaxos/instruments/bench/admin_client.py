@@ -15,6 +15,7 @@ from multipaxos.client.wire import encode_resp
 from multipaxos.instruments.bench.credentials import NO_CREDENTIALS, BenchCredentials
 from multipaxos.instruments.bench.plan import BenchError, DataSet, Endpoint
 from multipaxos.instruments.bench.requests import preload_commands
+from multipaxos.server_status import ServerStatus
 from multipaxos.system.clock import boot_seconds
 
 REPLY_SECONDS_MAX = 60.0
@@ -83,8 +84,7 @@ def find_lease_holder(
 ) -> Endpoint | None:
     """Return the first of *endpoints* that holds the master lease, or None."""
     for endpoint, status in _replies(endpoints, credentials, b"MULTIPAXOS", b"STATUS"):
-        lease = json.loads(status)["lease"]
-        if lease and lease["kind"] == "held":
+        if ServerStatus.from_dict(json.loads(status)).holds_lease:
             return endpoint
     return None
 

@@ -2,7 +2,7 @@
 
 import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
@@ -15,16 +15,20 @@ from typing_extensions import override
 from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.client import ClientError
 from multipaxos.configuration.config import Config, ConfigError
+from multipaxos.health.statuses import fetch_status
 from multipaxos.instruments.cli.cluster_children import ChildServers
 from multipaxos.instruments.cli.lab_launcher import open_lab
 from multipaxos.instruments.cli.server_harness import handle_termination_signals
 from multipaxos.instruments.lab.exercises import check_in_sandbox
 from multipaxos.instruments.lab.live import LiveCluster
+from multipaxos.instruments.lab.live.cards import Card
 from multipaxos.instruments.lab.live.stream import EventStream, TraceTail
 from multipaxos.instruments.lab.service import LabService
 from multipaxos.machines.register import Register
+from multipaxos.server_status import ServerStatus
 from multipaxos.system.clock import boot_seconds
 from multipaxos.trace import printable
+from multipaxos.trace.descriptions.values import brief_state
 
 REQUEST_TIMEOUT_SECONDS = 3.0
 REPLY_WAIT_SECONDS = 0.5
@@ -81,7 +85,7 @@ class _LabControlledServers(ChildServers):
         """The threads that wait for the servers' answers."""
         self._status_requests: dict[str, Future[None]] = {}
         """The newest status request to each server. At most one per server is pending."""
-        self._statuses: dict[str, Mapping[str, Any] | None] = {}
+        self._statuses: dict[str, ServerStatus | None] = {}
         """Each server's last reply to a status request; None if the request failed."""
 
     @override
@@ -97,15 +101,16 @@ class _LabControlledServers(ChildServers):
             return "down"
         return "paused" if uid in self._paused else "up"
 
-    def status(self, uid: str) -> Mapping[str, Any] | None:
-        """Return the last status that *uid* has reported, and request the next one."""
+    def card(self, uid: str) -> Card | None:
+        """Summarize the last status that *uid* has reported, and request the next one."""
         if self.state(uid) != "up":
             self._statuses[uid] = None
             return None
         request = self._status_requests.get(uid)
         if request is None or request.done():
             self._status_requests[uid] = self._request_pool.submit(self._fetch_status, uid)
-        return self._statuses.get(uid)
+        status = self._statuses.get(uid)
+        return None if status is None else card_of(status)
 
     def strike(self, action: str, uid: str) -> None:
         """Restart, pause, resume or kill the server *uid*."""
@@ -139,7 +144,7 @@ class _LabControlledServers(ChildServers):
         targets = TargetServers.from_config(self._config, REQUEST_TIMEOUT_SECONDS, uid)
         try:
             with targets.client() as client:
-                self._statuses[uid] = client.status(timeout_seconds=REQUEST_TIMEOUT_SECONDS)
+                self._statuses[uid] = fetch_status(client, REQUEST_TIMEOUT_SECONDS)
         except ClientError:
             self._statuses[uid] = None
 
@@ -155,3 +160,11 @@ class _LabControlledServers(ChildServers):
             return str(error)
         milliseconds = (time.monotonic() - started_at) * 1000
         return f"{uid} has set {printable(value, length_max=60)} after {milliseconds:.1f} ms."
+
+
+def card_of(status: ServerStatus) -> Card:
+    """Return what the lab shows of a server with this *status*."""
+    if status.link < 0:
+        return Card()
+    value = status.value if status.value and status.has_keys else brief_state(status.value)
+    return Card(link=status.link + 1, value=value, is_master=status.holds_lease)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from rich.text import Text
 from typing_extensions import override
@@ -12,7 +12,9 @@ from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.client import Client, ClientError, HistoryLink
 from multipaxos.configuration.config import Config
 from multipaxos.configuration.server_defaults import ServerDefaults
+from multipaxos.health.statuses import fetch_status
 from multipaxos.instruments.cli.server_harness import LocalCluster, loopback_servers, wait_until
+from multipaxos.server_status import ServerStatus
 
 UIDS = ("A", "B", "C")
 WAIT_SECONDS_MAX = 120.0
@@ -55,11 +57,11 @@ class DemoCluster(LocalCluster):
 
     # -- queries -----------------------------------------------------------------------------------
 
-    def status(self, uid: str) -> dict[str, Any] | None:
+    def status(self, uid: str) -> ServerStatus | None:
         """Return the status of *uid*; None if it cannot be reached."""
         try:
             with Client([self.endpoints[uid]]) as client:
-                return client.status(timeout_seconds=WAIT_SECONDS_MAX)
+                return fetch_status(client, WAIT_SECONDS_MAX)
         except ClientError:
             return None
 
@@ -83,7 +85,7 @@ class DemoCluster(LocalCluster):
         raise CliFailureError(f"{failure_message} in {WAIT_SECONDS_MAX:.0f} seconds")
 
     def wait_for_status(
-        self, uid: str, condition: Callable[[dict[str, Any]], bool], failure_message: str
+        self, uid: str, condition: Callable[[ServerStatus], bool], failure_message: str
     ) -> None:
         """Wait until the status of *uid* meets *condition*; fail the step if it never does."""
         self.wait_for(lambda: (status := self.status(uid)) and condition(status), failure_message)
@@ -97,8 +99,7 @@ class DemoCluster(LocalCluster):
         """Wait until exactly one of the servers *uids* holds a lease, and return its uid."""
 
         def master() -> str | None:
-            leases = {uid: (self.status(uid) or {}).get("lease") for uid in uids}
-            holders = [uid for uid, lease in leases.items() if lease and lease["kind"] == "held"]
+            holders = [uid for uid in uids if (status := self.status(uid)) and status.holds_lease]
             return holders[0] if len(holders) == 1 else None
 
         return self.wait_for(master, f"none of {', '.join(uids)} became master")

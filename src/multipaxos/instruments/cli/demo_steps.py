@@ -67,10 +67,10 @@ def bootstrap_cluster(cluster: DemoCluster, narrator: Narrator) -> None:
     cluster.start(*UIDS)
     for uid in UIDS:
         cluster.wait_for_status(
-            uid, lambda status: bool(status["chain"]), f"{uid} did not learn the chain"
+            uid, lambda status: bool(status.chain), f"{uid} did not learn the chain"
         )
     narrator.print_excerpt(cluster.output_matching("A", "founds", "link 0 ="))
-    chains = {uid: (cluster.status(uid) or {}).get("chain") for uid in UIDS}
+    chains = {uid: status.chain for uid in UIDS if (status := cluster.status(uid))}
     verify(len(set(chains.values())) == 1, f"the servers have different chains: {chains}")
     narrator.confirm(f"A, B and C share chain {chains['A']}.")
 
@@ -144,12 +144,12 @@ def restart_and_catch_up(cluster: DemoCluster, narrator: Narrator) -> None:
     cluster.start("B")
     cluster.wait_for_status(
         "B",
-        lambda status: status["link"] >= status_of_a["link"] and status["value"] == SECOND_VALUE,
-        f"B did not reach link {status_of_a['link']}",
+        lambda status: status.link >= status_of_a.link and status.value == SECOND_VALUE,
+        f"B did not reach link {status_of_a.link}",
     )
     # These lines show B receiving the links that it has missed.
     narrator.print_excerpt(cluster.output_matching("B", "Decided", "told by"))
-    narrator.confirm(f'B has caught up: link {status_of_a["link"]}, "{SECOND_VALUE}".')
+    narrator.confirm(f'B has caught up: link {status_of_a.link}, "{SECOND_VALUE}".')
 
 
 def elect_a_master(cluster: DemoCluster, narrator: Narrator) -> None:
@@ -224,7 +224,7 @@ def compare_histories(cluster: DemoCluster, narrator: Narrator) -> None:
     cluster.start(dead, master=True)
     cluster.wait_for_status(
         dead,
-        lambda status: status["value"] == FOURTH_VALUE,
+        lambda status: status.value == FOURTH_VALUE,
         f"{dead} did not learn the newest value",
     )
     narrator.print_excerpt(cluster.output_matching(dead, "told by", "respects the lease")[:2])

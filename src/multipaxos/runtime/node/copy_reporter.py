@@ -7,6 +7,7 @@ from multipaxos.chain.effects import CopyReport
 from multipaxos.loop.reactor import Scheduler, Timeout
 from multipaxos.machines.keyspace.databases import split_qualified_key
 from multipaxos.machines.texts import bytes_of
+from multipaxos.server_status import CopiesStatus
 from multipaxos.speed.local_copies import RENEWAL_SECONDS, LocalCopies
 from multipaxos.system.change_table import FILE_NAME, ChangeTable, why_unsupported
 
@@ -69,15 +70,15 @@ class CopyReporter:
             self._table.outdate(bytes_of(key) for number, key in keys if number in report.databases)
         self._table.set_usable_until(report.usable_until)
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> CopiesStatus:
         """Return the databases that may have copies, and what keeps this server from using them."""
         problem = ""
         if self._error:
             problem = f"cannot create its table: {self._error}"
         elif uids := self._replica.peers_without_grant():
             problem = f"gets no lease from {', '.join(uids)}"
-        return {
-            "databases": sorted(self._replica.copied_databases),
-            "has_table": self._table is not None,
-            "problem": problem,
-        }
+        return CopiesStatus(
+            databases=sorted(self._replica.copied_databases),
+            has_table=self._table is not None,
+            problem=problem,
+        )

@@ -8,10 +8,10 @@ A server is reported as "cut off" if it cannot reach a majority, or stays behind
 :mod:`.connectivity`.
 """
 
-import json
 import os
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -68,6 +68,7 @@ from multipaxos.runtime.ports import DriverHost, Storage, StorageError
 from multipaxos.runtime.rollback_detection import RollbackDetector
 from multipaxos.runtime.storage import LogStorage
 from multipaxos.runtime.storage.base import FileStorage
+from multipaxos.server_status import Outsider, ServerStatus
 from multipaxos.speed.express import Express
 from multipaxos.speed.local_copies import LocalCopies
 from multipaxos.strategies.hand_over import HandingOver
@@ -463,33 +464,28 @@ class Node:
             return costly_reads.read_in_steps(command)
         return None
 
-    def status(self) -> str:
-        """Return the server's status as JSON."""
+    def status(self) -> ServerStatus:
+        """Return the server's report on itself."""
         refused = self.messenger.refused
-        charter = self.replica.snapshot.charter  # The replicated membership and settings.
-        headroom = self.requests.admission.headroom
         faults = "off" if self.fault_injector is None else self.fault_injector.faults.to_dict()
-        return json.dumps(
-            {
-                **status.replica_status(self.replica, self.driver.seconds_left),
-                "phase": self.phase,
-                "peers": self.silence_seconds(),
-                "peers_gone": sorted(self.connectivity.unresponsive_peers()),
-                "lost_votes": self.connectivity.voters_without_state(),
-                "outsiders": [
-                    {"uid": peer.uid, "host": peer.host} for peer in self.health.non_members()
-                ],
-                "refused_datagrams": refused.total(),
-                "refused_by_reason": refused,
-                "cluster_keys": fingerprints_of(self.messenger.encryption.keys),
-                "users": self.logins.digest,
-                "users_file": self.users_reloader.local_digest,
-                **status.membership_status(charter, self.addresses()),
-                **status.size_status(self.replica, headroom.state_bytes_max),
-                **({"local_copies": self._copy_reporter.status()} if self._copy_reporter else {}),
-                "fault_layer": faults,
-                "alarms": self.alarms(),
-            }
+        return replace(
+            status.replica_status(self.replica, self.driver.seconds_left, self.addresses()),
+            phase=self.phase,
+            peers=self.silence_seconds(),
+            peers_gone=sorted(self.connectivity.unresponsive_peers()),
+            lost_votes=self.connectivity.voters_without_state(),
+            outsiders=[
+                Outsider(uid=peer.uid, host=peer.host) for peer in self.health.non_members()
+            ],
+            refused_datagrams=refused.total(),
+            refused_by_reason={str(reason): count for reason, count in refused.items()},
+            cluster_keys=fingerprints_of(self.messenger.encryption.keys),
+            users=self.logins.digest,
+            users_file=self.users_reloader.local_digest,
+            memory_for_state_bytes=self.requests.admission.headroom.state_bytes_max,
+            local_copies=self._copy_reporter.status() if self._copy_reporter else None,
+            fault_layer=faults,
+            alarms=self.alarms(),
         )
 
     def alarms(self) -> dict[str, str]:

@@ -23,6 +23,7 @@ from multipaxos.machines.maps import Map
 from multipaxos.runtime.node.operator_log import release
 from multipaxos.runtime.node.quorum_loss import member_link_number
 from multipaxos.runtime.peers.address_book import PeerPosition
+from multipaxos.server_status import LeaseStatus, MemberStatus, ServerStatus
 from multipaxos.trace import plain, quoted
 
 HISTORY_BYTES_MAX = 16 * 2**20
@@ -43,12 +44,6 @@ class ServerAddresses:
 
     peer: Address | None
     client: Address | None
-
-    def to_dict(self) -> dict[str, str | None]:
-        """Return the addresses as strings."""
-        peer = None if self.peer is None else str(self.peer)
-        client = None if self.client is None else str(self.client)
-        return {"peer": peer, "client": client}
 
 
 def addresses(
@@ -81,50 +76,41 @@ def addresses(
 
 
 def replica_status(
-    replica: BaseReplicatedValue, seconds_left: Callable[[Timer], float]
-) -> dict[str, object]:
+    replica: BaseReplicatedValue,
+    seconds_left: Callable[[Timer], float],
+    addresses: Mapping[PeerID, ServerAddresses],
+) -> ServerStatus:
     """Return the part of the status that *replica* knows; *seconds_left* queries its timers."""
     acceptor = replica.paxos.state
-    summary = None
-    if not is_out_of_cluster(replica):
-        summary = replica.machine.summary(replica.snapshot.value)
-    awaited_peers: list[PeerID] = []
-    if not (replica.chain_id or _is_rejected_by_members(replica)):
-        awaited_peers = list(replica.waits_for())
-    return {
-        "uid": replica.uid,
-        "cluster": replica.membership.cluster,
-        "chain": replica.chain_id,
-        # The chain that this chain has replaced, as in a forced recovery after quorum loss.
-        "succeeds": predecessor_of(replica.founding),
-        "link": replica.instance - 1,
-        "state": replica.machine.kind,
-        "release": release(),
-        "machine_version": replica.newest_machine.version,
-        "holds_version": replica.holds_version,  # Pinned by the operator, to allow a downgrade.
-        "value": summary,
-        "has_keys": isinstance(replica.snapshot.value, Map),
-        "master": replica.master,
-        "lease": _lease_status(replica, seconds_left),
-        "promised": _format_proposal(acceptor.promised_id),
-        "accepted": _format_proposal(acceptor.accepted_id),
-        "queue_length": len(replica.queue),
-        "waits_for": awaited_peers,
-        "sits_out": _may_not_vote_yet(replica),
-    }
-
-
-def size_status(replica: BaseReplicatedValue, state_bytes_max: int) -> dict[str, object]:
-    """Return the state's size, in total and in parts, and the largest size that fits in memory."""
-    sized_state = replica.snapshot.tally()
-    database_bytes = database_sizes(replica)
-    valkeys = [] if is_out_of_cluster(replica) else stored_valkeys(replica)
-    return {
-        "quota_used_bytes": sized_state.bytes,
-        "memory_for_state_bytes": state_bytes_max,
-        "database_bytes": database_bytes,
-        "valkeys": valkeys,
-    }
+    charter = replica.snapshot.charter
+    is_out = is_out_of_cluster(replica)
+    is_waiting = not (replica.chain_id or _is_rejected_by_members(replica))
+    return ServerStatus(
+        uid=replica.uid,
+        cluster=replica.membership.cluster,
+        chain=replica.chain_id,
+        succeeds=predecessor_of(replica.founding),
+        link=replica.instance - 1,
+        state=replica.machine.kind,
+        release=release(),
+        machine_version=replica.newest_machine.version,
+        holds_version=replica.holds_version,
+        value=None if is_out else replica.machine.summary(replica.snapshot.value),
+        has_keys=isinstance(replica.snapshot.value, Map),
+        master=replica.master,
+        lease=_lease_status(replica, seconds_left),
+        promised=_format_proposal(acceptor.promised_id),
+        accepted=_format_proposal(acceptor.accepted_id),
+        queue_length=len(replica.queue),
+        waits_for=list(replica.waits_for()) if is_waiting else [],
+        sits_out=_may_not_vote_yet(replica),
+        members=None if charter is None else _member_statuses(charter, addresses),
+        rules=None if charter is None else charter.rules,
+        charter_since=None if charter is None else charter.since,
+        quota_used_bytes=replica.snapshot.tally().bytes,
+        database_bytes=database_sizes(replica),
+        valkeys=[] if is_out else stored_valkeys(replica),
+    )
 
 
 def database_sizes(replica: BaseReplicatedValue) -> dict[int, int]:
@@ -160,7 +146,14 @@ def members(
 
     *silence_seconds* has the time since each peer last answered, or None if it never did.
     """
-    membership = membership_status(replica.snapshot.charter, addresses)
+    charter = replica.snapshot.charter
+    membership: dict[str, Any] = {"members": None, "rules": None, "charter_since": None}
+    if charter is not None:
+        membership = {
+            "members": [asdict(member) for member in _member_statuses(charter, addresses)],
+            "rules": asdict(charter.rules),
+            "charter_since": charter.since,
+        }
     silence = {**silence_seconds, replica.uid: 0.0}
     for member in membership["members"] or ():
         uid = member["uid"]
@@ -181,25 +174,23 @@ def members(
     return json.dumps({**identity, **membership})
 
 
-def membership_status(
-    charter: Charter | None, addresses: Mapping[PeerID, ServerAddresses]
-) -> dict[str, Any]:
-    """Return the cluster's members and rules as plain values, ready for JSON."""
-    if charter is None:
-        return {"members": None, "rules": None, "charter_since": None}
-    return {
-        "members": [
-            {
-                "uid": member.uid,
-                "votes": bool(member.birth),
-                "replaces": member.replaces or None,
-                **addresses[member.uid].to_dict(),
-            }
-            for member in charter.members
-        ],
-        "rules": asdict(charter.rules),
-        "charter_since": charter.since,
-    }
+def _member_statuses(
+    charter: Charter, addresses: Mapping[PeerID, ServerAddresses]
+) -> list[MemberStatus]:
+    return [
+        MemberStatus(
+            uid=member.uid,
+            votes=bool(member.birth),
+            replaces=member.replaces or None,
+            peer=_text_or_none(addresses[member.uid].peer),
+            client=_text_or_none(addresses[member.uid].client),
+        )
+        for member in charter.members
+    ]
+
+
+def _text_or_none(address: Address | None) -> str | None:
+    return None if address is None else str(address)
 
 
 def is_out_of_cluster(replica: BaseReplicatedValue) -> bool:
@@ -342,12 +333,12 @@ def history(load_newest: Callable[[int], Sequence[DecidedLink]], count: int) -> 
 
 def _lease_status(
     replica: BaseReplicatedValue, seconds_left: Callable[[Timer], float]
-) -> dict[str, object] | None:
+) -> LeaseStatus | None:
     # The master holds the lease. A follower "respects" it, by waiting for it to expire.
     kind = "respected" if replica.lease is None else "held"
     seconds = seconds_left(replica.lease or Timer.FOREIGN_LEASE)
     if seconds > 0:
-        return {"kind": kind, "seconds_left": round(seconds, 3)}
+        return LeaseStatus(kind=kind, seconds_left=round(seconds, 3))
     return None
 
 

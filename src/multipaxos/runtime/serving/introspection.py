@@ -1,6 +1,7 @@
 """Replies to the commands that inspect or administer a server, or read its local data."""
 
 import json
+from dataclasses import replace
 
 from multipaxos.chain.links import Chosen, Code
 from multipaxos.front_end.commands import resp
@@ -20,6 +21,7 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.quorum_loss import RecoveryRefusedError, StillProbingError
 from multipaxos.runtime.ports import StorageError
+from multipaxos.server_status import ServerStatus
 
 HISTORY_COUNT_MAX = 100_000
 NOT_A_MEMBER_ERROR = resp.error(f"CLUSTERDOWN not done: {NOT_A_MEMBER}")
@@ -37,7 +39,7 @@ def admin_reply(query: LocalCommand, server: Node, rights: Rights) -> resp.Reply
     try:
         match query.name:
             case "MULTIPAXOS|STATUS":
-                return resp.bulk(_redact_status(rights, server.status()))
+                return resp.bulk(json.dumps(_redact_status(rights, server.status()).to_dict()))
             case "MULTIPAXOS|MEMBERS":
                 return resp.bulk(server.members(probes_peers=bool(query.arguments)))
             case "MULTIPAXOS|RECOVER":  # Forced recovery after quorum loss.
@@ -76,16 +78,16 @@ def script_cache_reply(query: LocalCommand, cache: SourceCache) -> resp.Reply:
     return resp.OK
 
 
-def _redact_status(rights: Rights, status: str) -> str:
+def _redact_status(rights: Rights, status: ServerStatus) -> ServerStatus:
     """
     Return the part of the server's status that a user with these *rights* may see.
 
-    *status* is the complete status, as JSON. Its field ``value`` summarizes the stored data, so
-    that field is hidden unless the user may read all keys of database 0.
+    The field ``value`` summarizes the stored data, so it is hidden unless the user may read all
+    keys of database 0.
     """
     if EVERY_KEY in rights.read and 0 in rights.databases:
         return status
-    return json.dumps(json.loads(status) | {"value": "(hidden)", "has_keys": True})
+    return replace(status, value="(hidden)", has_keys=True)
 
 
 def stale_reply_chunks(command: Command, server: Node, *, uses_base64: bool) -> resp.Chunks:

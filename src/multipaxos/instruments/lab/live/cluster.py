@@ -54,8 +54,8 @@ class Processes(Protocol):
     def state(self, uid: str) -> str:
         """Return ``up``, ``down`` or ``paused``."""
 
-    def status(self, uid: str) -> Mapping[str, Any] | None:
-        """Return the newest status of *uid* without blocking; None if it does not answer."""
+    def card(self, uid: str) -> Card | None:
+        """Return the newest card of *uid* without blocking; None if it does not answer."""
 
     def strike(self, action: str, uid: str) -> None:
         """Kill, restart, pause or resume the process of *uid*."""
@@ -154,12 +154,12 @@ class LiveCluster:
 
     def _update_cards(self) -> None:
         for uid in self.uids:
-            status = self._processes.status(uid)
-            if status is None:
+            card = self._processes.card(uid)
+            if card is None:
                 # A silent server keeps its value, but its lease expires.
                 self._cards[uid] = replace(self._cards[uid], is_master=False)
             else:
-                self._cards[uid] = Card.from_status(status)
+                self._cards[uid] = card
 
     def _validate_server(self, server: str) -> str:
         if server not in self.uids:
