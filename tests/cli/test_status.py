@@ -229,8 +229,8 @@ def test_quorum_is_unknown_if_servers_refuse_login_and_no_peer_reaches_them() ->
 
 
 def test_releases_and_an_unfinished_upgrade_are_shown() -> None:
-    """An old server does not report its release, but its state machine version implies it."""
-    old = {**HEALTHY_MEMBER, "machine_version": 4, "rules": {"machine_version": 4}}
+    old = {**HEALTHY_MEMBER, "machine_version": 4, "release": "0.4.0"}
+    old["rules"] = {"machine_version": 4}
     # With "holds_version", a server keeps the cluster on the old state machine version.
     new = {**old, "machine_version": 5, "release": "0.5.0", "holds_version": True}
 

@@ -37,3 +37,13 @@ def test_a_write_calls_each_function_and_they_have_about_500_lines() -> None:
         for name in re.findall(r"\w+", names)
     ]
     assert sum(len(inspect.getsourcelines(code)[0]) for code in path) == pytest.approx(500, rel=0.2)
+
+
+def test_each_function_of_the_other_walks_is_in_a_file_of_its_row() -> None:
+    rows = re.findall(r"(?m)^\| \d+ \| (.*?) \| (`\w+/.*?) \|", read("docs/reading-the-code.md"))
+
+    assert len(rows) > 20
+    for functions, files in rows:
+        source = "".join(read(f"src/multipaxos/{file}") for file in re.findall(r"`(.*?)`", files))
+        for name in re.findall(r"\w+", functions):
+            assert re.search(rf"(def|class) {name}\b", source), (name, files)

@@ -10,7 +10,7 @@ from tests.statuses import status_with
 
 from multipaxos.cli import main
 from multipaxos.joining import identity, readiness
-from multipaxos.joining.directory import ServerStatus, write_status
+from multipaxos.joining.directory import ProcessStatus, write_status
 from multipaxos.joining.peer_list import ResolvedAddresses
 from multipaxos.joining.readiness import ProbeResult
 
@@ -151,7 +151,7 @@ def test_a_running_server_is_not_said_to_wait_for_its_name(deployment):
     """Another DNS lookup would also exceed the probe's timeout."""
     del deployment.probe_results["a"]
     deployment.dns = ResolvedAddresses()
-    write_status(deployment.directory, ServerStatus(has_ended=False))
+    write_status(deployment.directory, ProcessStatus(has_ended=False))
 
     assert deployment.run_ready().endswith("a, does not answer: Connection refused.")
 

@@ -9,7 +9,7 @@ import pytest
 from harness.virtual.cluster import Cluster
 
 from multipaxos.joining import log_forwarding
-from multipaxos.joining.directory import LOG_FILE, ByteLocks, ServerStatus, read_status
+from multipaxos.joining.directory import LOG_FILE, ByteLocks, ProcessStatus, read_status
 from multipaxos.joining.log_forwarding import forward_log
 from multipaxos.joining.peer_list import Entry
 from multipaxos.joining.status_reporter import ReplicaStatusReporter, membership_commands
@@ -83,7 +83,7 @@ def test_the_log_names_the_command_that_finishes_an_upgrade(
     cluster = Cluster(version=9)  # An older version of the state machine.
 
     ReplicaStatusReporter(
-        tmp_path, Entry("A"), [*map(Entry, "ABC")], ServerStatus(has_ended=False)
+        tmp_path, Entry("A"), [*map(Entry, "ABC")], ProcessStatus(has_ended=False)
     ).on_started(cluster.server)
     cluster.run(15)
 
@@ -96,7 +96,7 @@ def test_bootstrapping_a_single_voter_on_a_non_loopback_address_warns(
     """Several replicas behind one DNS name could each be bootstrapping a cluster."""
     server = Cluster(uids="A", starts=False).build("A")
 
-    ReplicaStatusReporter(tmp_path, Entry("A"), (Entry("A"),), ServerStatus()).on_started(server)
+    ReplicaStatusReporter(tmp_path, Entry("A"), (Entry("A"),), ProcessStatus()).on_started(server)
 
     assert "founds a new cluster, with A as its only voter" in caplog.text
     server.stop()
@@ -108,7 +108,7 @@ def test_a_server_does_not_start_with_the_list_of_another_cluster(tmp_path: Path
 
     def check(names: str) -> None:
         entries = [*map(Entry, names)]
-        reporter = ReplicaStatusReporter(tmp_path, Entry("A"), entries, ServerStatus())
+        reporter = ReplicaStatusReporter(tmp_path, Entry("A"), entries, ProcessStatus())
         reporter.check_before_start(server)
 
     check("CX")

@@ -32,7 +32,7 @@ from multipaxos.joining.directory import (
     SERVER_LOCK_BYTE,
     STARTING,
     ByteLocks,
-    ServerStatus,
+    ProcessStatus,
     network_namespace_id,
     read_status,
     write_status,
@@ -67,7 +67,7 @@ def _run_server(directory: Path, launch_config: dict[str, Any]) -> int:
         return 0
     fingerprint = launch_config["fingerprint"]
     failure = read_status(directory).failure
-    status = ServerStatus(
+    status = ProcessStatus(
         fingerprint,
         trouble=STARTING,
         failure=failure,
@@ -83,7 +83,7 @@ def _run_server(directory: Path, launch_config: dict[str, Any]) -> int:
         return serve(directory, launch_config, status, locks)
     except Exception as error:
         failure = f"{type(error).__name__}: {error}"
-        write_status(directory, ServerStatus(fingerprint, failure=failure))
+        write_status(directory, ProcessStatus(fingerprint, failure=failure))
         raise
 
 

@@ -134,7 +134,7 @@ class ByteLocks:
         return True
 
 
-class ServerStatus(NamedTuple):
+class ProcessStatus(NamedTuple):
     """The content of the status file, written by the most recently started server."""
 
     fingerprint: int = 0
@@ -161,17 +161,17 @@ def network_namespace_id() -> int:
     return 0
 
 
-def read_status(directory: Path) -> ServerStatus:
+def read_status(directory: Path) -> ProcessStatus:
     """Return the status in *directory*, or an empty status. Another release may have written it."""
     try:
         fields = json.loads((directory / STATUS_FILE).read_bytes())
-        known_fields = {name: fields[name] for name in ServerStatus._fields if name in fields}
-        return ServerStatus(**known_fields)
+        known_fields = {name: fields[name] for name in ProcessStatus._fields if name in fields}
+        return ProcessStatus(**known_fields)
     except (OSError, ValueError, TypeError):
-        return ServerStatus()
+        return ProcessStatus()
 
 
-def write_status(directory: Path, status: ServerStatus) -> None:
+def write_status(directory: Path, status: ProcessStatus) -> None:
     """Replace the status file in *directory*, ignoring disk errors."""
     with suppress(OSError):
         write_file(directory / STATUS_FILE, json.dumps(status._asdict()).encode(), is_durable=False)

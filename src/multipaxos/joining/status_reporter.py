@@ -17,7 +17,7 @@ from multipaxos.joining.directory import (
     CONFIG_FILE,
     OWNER_FILE,
     STOPPED_SUFFIX,
-    ServerStatus,
+    ProcessStatus,
     write_file,
     write_status,
 )
@@ -42,7 +42,7 @@ class ReplicaStatusReporter:
     """Updates the status file of the local server, and logs what its operator has to do."""
 
     def __init__(
-        self, directory: Path, local_entry: Entry, entries: Sequence[Entry], status: ServerStatus
+        self, directory: Path, local_entry: Entry, entries: Sequence[Entry], status: ProcessStatus
     ) -> None:
         self._directory = directory
         self._local_entry = local_entry
