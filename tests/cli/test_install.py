@@ -39,7 +39,7 @@ def fake_statuses(members: str, serving: str, **overrides: object) -> StatusResp
         "members": [{"uid": uid, "votes": True} for uid in members],
     }
     # "state" names the state machine: the built-in "register", or a user's "module:Class".
-    machine = {"state": "register", "rules": {"machine_version": 7}}
+    machine = {"state": "register", "rules": {"machine_version": 11}, "release": "0.14.0"}
     status: dict[str, Any] = {**chain, **machine, "phase": "serving", **overrides}
     uids = dict.fromkeys("ABC" + members)
     return {uid: status if uid in serving else NotReachableError("silent") for uid in uids}
@@ -149,6 +149,26 @@ def test_servers_restart_last_and_only_if_a_quorum_remains(
     assert result.exit_code == bool(expected_error)
 
 
+@pytest.mark.parametrize(
+    "status_overrides, advice",
+    [
+        ({"rules": {"machine_version": 10}}, "First run 'multipaxos upgrade finish'"),
+        ({"rules": {"machine_version": 10}, "release": "0.9.0"}, "Stop all servers"),
+        ({"rules": {"machine_version": 1}, "release": "0.9.0", "state": "a:B"}, "Stop all servers"),
+        ({"rules": {"machine_version": 1}, "state": "a:B"}, ""),
+    ],
+)
+def test_no_server_restarts_if_a_rolling_upgrade_would_stop_halfway(
+    status_overrides: dict[str, object], advice: str
+) -> None:
+    run_cli(f"setup main {THREE_HOSTS}")
+
+    steps, result = simulate_install("", lambda _: fake_statuses("ABC", "ABC", **status_overrides))
+
+    assert (steps, result.exit_code) == (("abc", 1) if advice else ("abcABC", 0))
+    assert advice in result.output
+
+
 def test_a_server_that_does_not_stay_up_ends_the_restarts() -> None:
     """The other servers would fail in the same way."""
     run_cli(f"setup main {THREE_HOSTS}")
@@ -169,7 +189,8 @@ def test_a_server_that_does_not_stay_up_ends_the_restarts() -> None:
     "release, status_overrides, is_refused",
     [
         ("0.5.0", {}, True),
-        ("0.6.0", {}, False),
+        ("0.9.0", {}, True),
+        ("0.10.0", {}, False),
         ("9.0.0", {}, False),
         ("0.5.0", {"state": "a:B"}, False),
     ],

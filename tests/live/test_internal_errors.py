@@ -196,8 +196,8 @@ def test_an_upgrade_recovers_a_cluster_that_crashed_applying_a_command(
 
     cluster.start(*UIDS, options=["--quiet"])
 
-    cluster.wait_until_serving(*UIDS)
-    for server in cluster.config.servers.values():
+    for uid, server in cluster.config.servers.items():
+        cluster.wait_for_status(uid, lambda status: status["rules"]["machine_version"] > 7)
         with redis_client(server.client) as client:
             assert client.llen("prices") == 10_001
     assert "SORT" in repr(cluster.history("A"))

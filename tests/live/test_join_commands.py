@@ -1,15 +1,21 @@
 """The CLI finds the cluster through the variables of ``join``, as in a one-off container."""
 
+from contextlib import closing
+from dataclasses import replace
+
 import pytest
 from click.testing import CliRunner
 from tests.live.join_harness import SECRET, Host, machine, poll_until
 from tests.live.test_join import COUNT_STARTS_PROGRAM
 from tests.live.test_join_redis import redis_command
 
+from multipaxos.chain.effects import Save
 from multipaxos.cli import main
 from multipaxos.cli.cluster_access import connections
 from multipaxos.configuration.config import built_in_config
 from multipaxos.joining.peer_list import parse_entry
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.runtime.storage import LogStorage
 
 __all__ = ["machine"]
 
@@ -39,6 +45,28 @@ def test_the_commands_find_the_cluster_and_leave_no_files(machine, config):
 
     poll_until(lambda: redis_command(f"redis://{address}", "GET", "key") == "value")
     assert not (machine.folder / "job").exists()
+
+
+def test_a_cluster_that_is_held_at_an_old_version_serves_after_upgrade_finish(machine):
+    variables = {"peers": f"127.0.0.1:{machine.free_port()}", "secret": SECRET, "state_dir": "data"}
+    first = machine.start("-c", COUNT_STARTS_PROGRAM, **variables)
+    first.wait_for("count: 1")
+    first.kill()
+    machine.kill_server("data")
+    uid = parse_entry(variables["peers"], "peers").uid
+    options = {"cluster": "joined", "uid": uid, "sessions_max": 1024, "history_max": 9}
+    with closing(LogStorage(machine.folder / "data", machine=Dictionary(), **options)) as storage:
+        state = storage.load()
+        charter = state.snapshot.charter
+        charter = replace(charter, rules=replace(charter.rules, machine_version=10))
+        storage.save(Save(state=replace(state, snapshot=replace(state.snapshot, charter=charter))))
+
+    program = machine.start("-c", COUNT_STARTS_PROGRAM, **variables)
+    program.wait_for("multipaxos upgrade finish")
+    for command in ("backup night.backup", "upgrade finish"):
+        machine.start("-m", "multipaxos", *command.split(), "--timeout=100", **variables).finish()
+
+    program.wait_for("count: 2")
 
 
 def test_a_backup_is_restored_where_no_program_has_run(machine):

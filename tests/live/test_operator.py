@@ -1,26 +1,17 @@
-"""What an operator sees: an upgrade and its rollback, quorum loss, and a one-way partition."""
+"""What an operator sees: quorum loss, and a one-way partition."""
 
 import json
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_cluster
-from tests.live.test_upgrade import program_at_commit
+from tests.live.test_upgrade import run_cli
 
-from multipaxos.chain.messages import CURRENT_RELEASE
-from multipaxos.cli import main
 from multipaxos.instruments.cli.server_harness import wait_until
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
-
-MACHINE_VERSION_8_COMMIT = "7d953367"
-
-
-def run_cli(cluster: LiveCluster, *arguments: str) -> Result:
-    return CliRunner().invoke(main, [*arguments, "--config", str(cluster.config_path)])
 
 
 def wait_for_log_line(cluster: LiveCluster, uid: str, text: str) -> None:
@@ -29,45 +20,6 @@ def wait_for_log_line(cluster: LiveCluster, uid: str, text: str) -> None:
     is_logged = wait_until(lambda: bool(process.lines_with(text)), seconds=WAIT_SECONDS_MAX)
     assert is_logged, process.lines
     assert datetime.fromisoformat(process.lines_with(text)[0].plain.split()[0]).tzinfo == UTC
-
-
-def test_an_upgrade_with_a_pinned_version_can_be_rolled_back_until_finished(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("MULTIPAXOS_HOLD_VERSION", "1")
-    cluster = LiveCluster(tmp_path, master=True)
-    old_program = program_at_commit(MACHINE_VERSION_8_COMMIT, tmp_path)
-
-    def restart(uid: str, **process_options: tuple[str, ...]) -> None:
-        cluster.processes[uid].terminate()
-        cluster.start(uid, options=["--quiet"], **process_options)
-        cluster.wait_until_serving(uid)
-
-    try:
-        cluster.start("A", "B", options=["--quiet"])
-        cluster.start("C", options=["--quiet"], program=old_program)
-        cluster.wait_until_serving(*"ABC")
-        restart("C")
-        cluster.propose("C", "written by the new release")
-        assert "held at version 8 by A, B, C" in run_cli(cluster, "upgrade").output
-
-        restart("A", program=old_program)
-        assert cluster.get("A") == "written by the new release"
-        assert "first upgrade A" in run_cli(cluster, "upgrade", "finish").output
-        cluster.processes["A"].terminate()
-        assert "first start or remove A" in run_cli(cluster, "upgrade", "finish").output
-
-        restart("A")
-        assert run_cli(cluster, "upgrade", "finish", "--timeout", "60").exit_code == 0
-        wait_for_log_line(
-            cluster, "A", f"the rule machine_version changed from 8 to {CURRENT_RELEASE}"
-        )
-        assert "nothing to finish" in run_cli(cluster, "upgrade", "finish").output
-        # B always ran this release, though it advertised the older version in order to pin it.
-        assert not any(process.lines_with("B runs an older") for process in cluster.all_processes)
-        wait_for_log_line(cluster, "B", "A runs an older release")
-    finally:
-        cluster.close()
 
 
 def test_quorum_loss_is_logged_and_the_survivor_allows_a_stale_backup(tmp_path: Path) -> None:

@@ -1,16 +1,10 @@
-"""
-Logins work across releases when the password file has a trailing space.
-
-Release 0.2.0 (server A) treats the space as part of the password, and 0.3.0 (server B) strips it.
-Server C runs the current code, which accepts both forms.
-"""
+"""A server accepts its password with and without the trailing space in the password file."""
 
 from pathlib import Path
 
 import pytest
 import redis
 from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
-from tests.live.test_upgrade import program_at_commit
 
 from multipaxos.client import AuthenticationError, Client
 from multipaxos.configuration.config import load_config
@@ -19,7 +13,7 @@ from multipaxos.configuration.config import load_config
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
-def test_a_password_with_a_trailing_space_works_with_each_release(tmp_path: Path) -> None:
+def test_a_password_with_a_trailing_space_works_in_both_forms(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, master=False)
     (tmp_path / "password").touch(mode=0o600)
     (tmp_path / "password").write_text("secret \n")
@@ -36,14 +30,10 @@ def test_a_password_with_a_trailing_space_works_with_each_release(tmp_path: Path
             return False
 
     try:
-        for uid, commit in (("A", "e476841d"), ("B", "c5f5b02c")):
-            (tmp_path / uid).mkdir()
-            cluster.start(uid, program=program_at_commit(commit, tmp_path / uid))
         cluster.start("C")
 
-        for password in (config.client_password, "secret "):
-            assert [can_log_in(uid, password) for uid in "ABC"] == [True] * 3
-        assert [can_log_in(uid, "secret") for uid in "ABC"] == [False, True, True]
+        for password in (config.client_password, "secret ", "secret"):
+            assert can_log_in("C", password)
         assert not can_log_in("C", "secre")
         address = config.server("C").client
         with redis.Redis(address.host, address.port, password="secret ") as redis_client:

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 from harness.live.cluster import UIDS, WAIT_SECONDS_MAX
-from tests.live.test_upgrade import RELEASE_0_2_COMMIT, program_at_commit
 from tools.storm import faults
 from tools.storm.cluster import StormCluster
 from tools.storm.load import COUNTERS, Load
@@ -83,29 +82,16 @@ def test_crashes_pauses_and_partitions_with_links_in_flight_lose_no_write(
 def test_servers_without_pipelining_stay_full_members(
     cluster: HighLatencyCluster, tmp_path: Path
 ) -> None:
-    """Servers of release 0.2 must get no message that they cannot parse."""
     slow_election_config = tmp_path / "slow-election.toml"  # The delay lets A win.
     slow_election_config.write_text(
         cluster.config_path.read_text().replace("_max = 0.2", "_max = 1000.0")
     )
     follower_options = ["--quiet", "--config", str(slow_election_config)]
     cluster.launch("A")
-    cluster.launch(
-        "B", "C", options=follower_options, program=program_at_commit(RELEASE_0_2_COMMIT, tmp_path)
-    )
+    cluster.launch("B", "C", options=follower_options)
     cluster.wait_until_healthy()
     load = cluster.start_load()
-    for uid in "BC":
-        cluster.wait_for_status("A", lambda status: status["master"] == "A")
-        load.wait_for_more(8 * COUNTERS)
-        assert (
-            cluster.count_in_trace(uid, "malformed")
-            == cluster.count_in_trace("A", "accepted early")
-            == 0
-        )
-        cluster.processes[uid].terminate()
-        cluster.launch(uid, options=follower_options)
-        cluster.wait_until_healthy()
+    cluster.wait_for_status("A", lambda status: status["master"] == "A")
     cluster.wait_for_pipelined_accepts(*UIDS)
 
     for options in (["--without", "pipelining"], ["--plain"]):

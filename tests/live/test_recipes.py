@@ -1,15 +1,13 @@
 """
 The recipes on real servers.
 
-They are tested against the client library of release 0.2, under asyncio and gevent, and after a
-fork.
+They are tested on the keys that release 0.2 has left, under asyncio and gevent, and after a fork.
 """
 
 import asyncio
 import subprocess
 import sys
 from collections.abc import Iterator
-from math import inf
 from pathlib import Path
 from queue import SimpleQueue
 
@@ -30,10 +28,7 @@ from multipaxos.recipes import (
     Election,
     Lock,
     LockLostError,
-    Party,
     Queue,
-    ReadLock,
-    Semaphore,
     Session,
 )
 
@@ -50,15 +45,14 @@ from multipaxos import connect
 from multipaxos.recipes import *
 from multipaxos.recipes import wishes  # Only that library has this module.
 store = connect(sys.argv[2], timeout_seconds=60)
-session = Session(store, name="old", lease_seconds=3600)
-lock, hasty = Lock(store, key="job", name="old"), Lock(store, key="job", lease_seconds=0.01)
-election, queue = Election(session, key="leader"), Queue(session, key="queue")
-semaphore, party = Semaphore(session, key="room", permits=1), Party(session, key="party")
-for line in sys.stdin:
-    try:
-        print(repr(eval(line)), flush=True)
-    except ValueError:
-        print("'refused'", flush=True)
+lock, election, queue = Lock(store, key="job"), Election(store, key="leader"), Queue(store, key="q")
+lock.acquire()
+term = election.campaign()
+election.resign()
+queue.put("a")
+queue.put("b")
+queue.done(queue.take())
+print(lock.token, term)
 """
 
 LATE_PATCH_PROGRAM = """
@@ -96,105 +90,21 @@ def store(cluster: LiveCluster) -> Iterator[Store]:
         yield store
 
 
-class LegacyClient:
-    """Evaluates expressions in a process that uses the library of release 0.2."""
-
-    def __init__(self, process: "subprocess.Popen[str]") -> None:
-        self._process = process
-
-    def __call__(self, expression: str) -> object:
-        assert self._process.stdin is not None
-        assert self._process.stdout is not None
-        print(expression, file=self._process.stdin, flush=True)
-        return eval(self._process.stdout.readline())  # noqa: S307 - our own program's answer
-
-
-@pytest.fixture(scope="module")
-def legacy_client(cluster: LiveCluster) -> Iterator[LegacyClient]:
-    command = [
-        sys.executable,
-        "-c",
-        LEGACY_CLIENT_PROGRAM,
-        str(source_at_commit(RELEASE_0_2_COMMIT)),
-        cluster.addresses,
-    ]
-    with subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    ) as child:
-        yield LegacyClient(child)
-
-
-def test_an_older_and_a_newer_library_never_hold_a_lock_together(
-    store: Store, legacy_client: LegacyClient
+def test_the_recipes_continue_on_the_keys_of_release_0_2(
+    cluster: LiveCluster, store: Store
 ) -> None:
-    lock = Lock(store, key="job", lease_seconds=LONG_LEASE_SECONDS)
-    # The token is the lock's fencing token.
-    assert legacy_client("lock.acquire(), lock.token") == (True, 1)
-    assert not lock.acquire(timeout_seconds=0)
-    assert lock.holder() == "old"
-    legacy_client("lock.renew(), lock.release()")
+    """Its program ends while it holds the lock."""
+    source = str(source_at_commit(RELEASE_0_2_COMMIT))
+    command = [sys.executable, "-c", LEGACY_CLIENT_PROGRAM, source, cluster.addresses]
+    old_token, old_term = map(int, subprocess.check_output(command).split())
 
-    with lock as token:
-        assert token > 1
-        assert legacy_client("hasty.acquire(timeout_seconds=1)") == "refused"
-
-    assert legacy_client("lock.acquire(), lock.token, lock.release()") == (True, token + 1, None)
-    with lock as later_token:
-        assert later_token > token + 1
-
-
-def test_an_older_writer_stays_out_while_a_reader_holds_the_lock(
-    store: Store, legacy_client: LegacyClient
-) -> None:
-    """Release 0.2 has no read locks."""
-    with ReadLock(store, key="job", lease_seconds=LONG_LEASE_SECONDS):
-        assert legacy_client("hasty.acquire(timeout_seconds=1)") == "refused"
-
-    assert legacy_client("lock.acquire(), lock.release()") == (True, None)
-
-
-def test_an_unrenewed_legacy_lock_is_taken_only_after_older_lease_seconds(
-    store: Store, legacy_client: LegacyClient
-) -> None:
-    legacy_client("(silent := Lock(store, key='silent', lease_seconds=0.1)).acquire()")
-    # Release 0.2 stores no lease duration, so older_lease_seconds says how long to assume.
-    waiter = Lock(store, key="silent", lease_seconds=0.01, older_lease_seconds=inf)
-    assert not waiter.acquire(timeout_seconds=0.3)
-
-    with Lock(store, key="silent", lease_seconds=LONG_LEASE_SECONDS, older_lease_seconds=0.1):
-        # It is exactly 0 if a busy machine let the lease run out within acquire().
-        assert legacy_client("silent.seconds_left <= 0")
-
-
-def test_elections_semaphores_parties_and_queues_work_across_releases(
-    store: Store, legacy_client: LegacyClient
-) -> None:
-    legacy_client(
-        "election.campaign(), semaphore.acquire(), party.join(), queue.put('a'), queue.put('b')"
-    )
-    assert legacy_client("queue.take().text") == "a"
-
-    with Session(store, name="new", lease_seconds=LONG_LEASE_SECONDS) as session:
-        election = Election(session, key="leader")
-        queue = Queue(session, key="queue")
-        semaphore = Semaphore(session, key="room", permits=1)
-        assert (election.campaign(timeout_seconds=0), election.leader()) == (None, "old")
-        assert not semaphore.acquire(timeout_seconds=0)
-        assert Party(session, key="party").join()
-        assert legacy_client("party.members()") == ["new", "old"]
-        item = queue.take()
+    with Session(store, lease_seconds=LONG_LEASE_SECONDS) as session:
+        with Lock(session, key="job") as token, Election(session, key="leader") as term:
+            assert token > old_token
+            assert term > old_term
+        item = Queue(session, key="q").take()
         assert item is not None
-        assert (item.text, len(queue)) == ("b", 2)
-        legacy_client("election.resign(), semaphore.release()")
-        with election as term, semaphore:
-            attempts = (
-                f"{method}(timeout_seconds=0)" for method in ("election.campaign", "queue.take")
-            )
-            assert legacy_client(", ".join(attempts)) == (None, None)
-            result = legacy_client("semaphore.acquire(timeout_seconds=0), election.leader()")
-            assert result == (False, "new")
-
-    assert legacy_client("election.campaign(), queue.take().text") == (term + 1, "b")
+        assert item.text == "b"
 
 
 def test_scripts_keep_keys_attached_to_a_session_and_flushall_revokes_them(

@@ -1,5 +1,5 @@
 """
-Rolling upgrades from older releases while clients write, and disks rolled back to an older copy.
+Upgrades from older releases, the way back, and disks rolled back to an older copy.
 
 The older releases are unpacked from git.
 """
@@ -10,7 +10,7 @@ import subprocess
 import tarfile
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import cache
 from io import BytesIO
 from pathlib import Path
@@ -19,31 +19,28 @@ from typing import Any
 
 import pytest
 import redis
+from click.testing import CliRunner, Result
 from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_cluster
 from harness.live.resizable_cluster import BackgroundWriter
 from tests.live.fork_server import PYTHON_PRELOADING_LIBRARIES
 from tests.live.test_proxy import NO_RETRY_OPTIONS
 
 from multipaxos import connect
-from multipaxos.instruments.cli.server_harness import ServerProcess, wait_until
+from multipaxos.cli import main
+from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.machines.version_gates import NEWEST_VERSION
-from multipaxos.recipes import Lock, Session
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-PRE_MEMBERSHIP_COMMIT = "d8cd3fa"
-"""The last commit that did not store the membership in the chain."""
 RELEASE_0_2_COMMIT = "e476841d"
-RELEASE_0_3_COMMIT = "c5f5b02c"
 RELEASE_0_6_COMMIT = "623f67e7"
-FAR_FUTURE_MS = 4_000_000_000_123
+RELEASE_0_9_COMMIT = "418bc40b"
+LAST_RELEASE_COMMIT = "d410f184"
 
 OLD_PROGRAM = """
 import sys
 sys.path.insert(0, {source!r})
-# The first release did not know this option.
-sys.argv = [word for word in sys.argv if word != "--end-with-stdin"]
 from multipaxos.cli import main
 main()
 """
@@ -76,33 +73,75 @@ def program_at_commit(commit: str, tmp_path: Path) -> tuple[str, ...]:
     return *PYTHON_PRELOADING_LIBRARIES, str(program)
 
 
-def test_a_cluster_is_upgraded_server_by_server_while_clients_write(tmp_path: Path) -> None:
+def run_cli(cluster: LiveCluster, *arguments: str) -> Result:
+    return CliRunner().invoke(main, [*arguments, "--config", str(cluster.config_path)])
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_cluster_is_upgraded_and_goes_back_server_by_server_while_clients_write(
+    tmp_path: Path, is_killed: bool
+) -> None:
+    """The last release begins with one server in each of its formats."""
     cluster = LiveCluster(tmp_path, master=True)
-    old_program = program_at_commit(PRE_MEMBERSHIP_COMMIT, tmp_path)
-    options = [*cluster.options, "--state", "dictionary"]
-    try:
-        for uid in "ABC":
-            process = ServerProcess(uid, options, program=old_program)
-            cluster.processes[uid] = process
-            cluster.all_processes.append(process)
+    old: dict[str, Any] = {"program": program_at_commit(LAST_RELEASE_COMMIT, tmp_path)}
+    with closing(cluster):
+        for uid, old_format in zip("ABC", ("log", "sqlite", "json"), strict=True):
+            cluster.start(uid, options=["--quiet", "--storage-format", old_format], **old)
         writer = BackgroundWriter(cluster.addresses)
         writer.wait_for_more()
-        for uid in "ABC":
-            assert cluster.status(uid).get("members") is None
-            cluster.processes[uid].terminate()
-            cluster.start(uid, options=["--state", "dictionary"])
-            cluster.wait_until_serving(uid)
-            writer.wait_for_more()
-        cluster.wait_for_status("A", lambda status: status.get("members") is not None)
-        writer.wait_for_more()
+        for program in ({}, old, {}):
+            for uid in "ABC":
+                if is_killed:
+                    cluster.kill(uid)
+                else:
+                    cluster.processes[uid].terminate()
+                writer.wait_for_more()
+                cluster.start(uid, options=["--quiet"], **program)
+                cluster.wait_until_serving(uid)
+                writer.wait_for_more()
+            assert not any("malformed" in cluster.status(uid)["refused_by_reason"] for uid in "ABC")
         writer.stop()
 
         with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
             stored = store.get_many(*(f"n{number}" for number in writer.acknowledged))
-            assert store.call("SETNX", "what only the new version knows", "x") == 1
-        assert stored == [str(number) for number in writer.acknowledged]
-    finally:
-        cluster.close()
+    assert stored == [str(number) for number in writer.acknowledged]
+    old_files = {path.name for path in cluster.state_directory.glob("*.old")}
+    assert old_files == {"B.sqlite3.old", "C.json.old"}
+    assert not any(process.lines_with("older copy") for process in cluster.all_processes)
+
+
+def test_a_cluster_of_release_0_9_is_upgraded_together(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The servers hold their version, as those of a set-up do."""
+    monkeypatch.setenv("MULTIPAXOS_HOLD_VERSION", "1")
+    cluster = LiveCluster(tmp_path, master=True)
+    backup = tmp_path / "before.backup"
+    old_program = program_at_commit(RELEASE_0_9_COMMIT, tmp_path)
+    with closing(cluster):
+        cluster.start(*"ABC", options=["--quiet"], program=old_program)
+        cluster.propose("A", "old")
+        cluster.kill("A")
+        cluster.start("A", options=["--quiet"])
+        advice = "B runs release 0.9.0 or earlier, which cannot work with this release: stop all"
+        assert wait_until(
+            lambda: cluster.processes["A"].lines_with(advice), seconds=WAIT_SECONDS_MAX
+        )
+        cluster.propose("B", "still served by the others")
+
+        cluster.kill(*"BC")
+        cluster.start(*"BC", options=["--quiet"])
+        for uid in "ABC":
+            cluster.wait_for_status(uid, lambda status: "upgrade finish" in str(status["alarms"]))
+
+        assert "multipaxos upgrade finish" in run_cli(cluster, "status").output
+        assert "multipaxos upgrade finish" in run_cli(cluster, "get", "--timeout", "1").output
+        assert run_cli(cluster, "backup", str(backup), "--timeout", "60").exit_code == 0
+        assert "still served by the others" in backup.read_text()
+        assert run_cli(cluster, "upgrade", "finish", "--timeout", "60").exit_code == 0
+        for uid in "ABC":
+            cluster.wait_for_status(uid, lambda s: s["rules"]["machine_version"] == NEWEST_VERSION)
+            assert cluster.get(uid) == "still served by the others"
 
 
 COUNT_AND_PUSH = "return redis.call('RPUSH', 'queue', redis.call('INCR', 'n'))"
@@ -128,10 +167,10 @@ def run_proxy_workload(path: str, rounds: list[int], stop_requested: Event) -> N
 
 
 def test_an_old_proxy_serves_its_clients_throughout_an_upgrade(tmp_path: Path) -> None:
-    """Our Redis proxy stays at release 0.6, while the servers behind it are upgraded."""
+    """Our Redis proxy stays at the last release, while the servers behind it are upgraded."""
     cluster = LiveCluster(tmp_path, master=True)
     path = str(tmp_path / "s")
-    old_program = program_at_commit(RELEASE_0_6_COMMIT, tmp_path)
+    old_program = program_at_commit(LAST_RELEASE_COMMIT, tmp_path)
     proxy = [*old_program, "proxy", "--config", str(cluster.config_path), "--listen", path]
     rounds = list[int]()
     stop_requested = Event()
@@ -154,115 +193,12 @@ def test_an_old_proxy_serves_its_clients_throughout_an_upgrade(tmp_path: Path) -
         workload = threads.submit(run_proxy_workload, path, rounds, stop_requested)
         for uid in "ABC":
             wait_for_more()
-            assert cluster.status(uid)["rules"]["machine_version"] == 7
             cluster.processes[uid].terminate()
             cluster.start(uid, options=["--quiet"])
             cluster.wait_until_serving(uid)
-        cluster.wait_for_status(
-            "A", lambda status: status["rules"]["machine_version"] == NEWEST_VERSION
-        )
         wait_for_more()
         stop_requested.set()
         workload.result()
-
-
-def run_transactions(client: "redis.Redis") -> None:
-    """Use what version 3 of the state machine changed: WATCH, MULTI and absolute times."""
-    pipe: Any
-    with client.pipeline() as pipe:
-        pipe.watch("large")
-        pipe.multi()
-        assert pipe.incr("n").set("ending", "v", pxat=FAR_FUTURE_MS).execute()[1]
-        assert pipe.set("past", "v", exat=1).pexpireat("n", FAR_FUTURE_MS).execute() == [True, True]
-
-
-def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path: Path) -> None:
-    cluster = LiveCluster(tmp_path, master=True)
-    old_program = program_at_commit(RELEASE_0_2_COMMIT, tmp_path)
-    large = b"x" * 2_000_000
-    clients = {
-        uid: redis.Redis(port=server.client.port) for uid, server in cluster.config.servers.items()
-    }
-    try:
-        # The first server by name proposes link 0.
-        cluster.start("A", options=["--quiet"])
-        cluster.start("B", "C", options=["--quiet"], program=old_program)
-        cluster.wait_until_serving("A", "B", "C")
-        assert clients["B"].set("large", large)
-        session = Session(connect(cluster.addresses, timeout_seconds=60), lease_seconds=3600)
-        lock = Lock(session, key="job")
-        # These keys are ephemeral: they live as long as the session's lease.
-        assert all(session.hold(f"held/{number}") for number in range(20))
-        for uid in "BC":
-            session.renew()
-            assert clients["B"].ttl("held/0") > 0
-            with lock, ThreadPoolExecutor() as other:
-                assert not other.submit(lock.acquire, timeout_seconds=0.1).result()
-            for client in clients.values():
-                run_transactions(client)
-                assert clients["C"].getdel("ending") == b"v"
-            assert cluster.status("A")["rules"]["machine_version"] == 2
-            cluster.processes[uid].terminate()
-            cluster.start(uid, options=["--quiet"])
-            cluster.wait_until_serving(uid)
-        for uid in "ABC":
-            cluster.wait_for_status(uid, lambda status: status["rules"]["quota_mib"] == 2048)
-
-        run_transactions(clients["C"])
-        with session.store, session:
-            session.renew()
-            assert clients["B"].ttl("held/0") == -1  # Now attached to the session's lease key.
-        with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
-            assert store.rules()["quota_mib"] == 2048
-        # The client of release 0.2 can still change the rules.
-        setting = ["rules", "set", "sessions_max", "99", "--config", str(cluster.config_path)]
-        subprocess.run([*old_program, *setting], check=True)
-        with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
-            store.set_rule("quota_mib", 1, force=True)
-        with pytest.raises(redis.OutOfMemoryError, match="quota of 1 MiB"):
-            clients["B"].set("more", "v")
-        assert clients["B"].pexpiretime("ending") == FAR_FUTURE_MS
-        assert clients["B"].mget("n", "past", "large") == [b"7", None, large]
-        assert "MultipaxosQuotaNearlyReached" in cluster.status("B")["alarms"]
-        assert clients["B"].delete("large")
-        assert clients["B"].set("more", "v")
-    finally:
-        for client in clients.values():
-            client.close()
-        cluster.close()
-
-
-def test_mixed_release_restarts_do_not_trigger_rollback_detection(tmp_path: Path) -> None:
-    cluster = LiveCluster(tmp_path, master=True)
-    old_program = program_at_commit(RELEASE_0_3_COMMIT, tmp_path)
-
-    def start(uid: str) -> None:
-        """Start the old release if *uid* is in lower case, and otherwise the current code."""
-        if uid.isupper():
-            cluster.start(uid)
-        else:
-            process = ServerProcess(uid.upper(), cluster.options, program=old_program)
-            cluster.processes[uid.upper()] = process
-            cluster.all_processes.append(process)
-
-    try:
-        for restarted in ("abC", "B", "c", "Acb"):
-            for uid in {*restarted.upper()} & {*cluster.processes}:
-                cluster.kill(uid)
-            for uid in restarted:
-                start(uid)
-            cluster.wait_until_serving(*"ABC")
-            cluster.propose(restarted[0].upper(), restarted)
-
-        for uid in "ABC":
-            assert not any(
-                "malformed" in reason for reason in cluster.status(uid)["refused_by_reason"]
-            )
-        assert not any(
-            "older copy" in line for process in cluster.all_processes for line in process.lines
-        )
-    finally:
-        cluster.close()
 
 
 def test_a_disk_rollback_loses_no_acknowledged_write(tmp_path: Path) -> None:

@@ -5,11 +5,21 @@ from typing import Any
 
 import pytest
 from harness.virtual.cluster import Cluster
+from tests.runtime.fake_sockets import MessengerHarness, envelope_to_a
 
 from multipaxos.chain.links import Code, Outcome, Refused, RequestID, Unknown
+from multipaxos.chain.messages import CURRENT_RELEASE, WhereAreYou
+from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.version_gates import NEWEST_VERSION
 
 CURE = "'multipaxos upgrade finish'"
+
+
+class OwnDictionary(Dictionary):
+    """A user's subclass."""
+
+    version = 1
+    earlier = None
 
 
 def finish_upgrade(cluster: Cluster) -> None:
@@ -98,3 +108,30 @@ def test_a_write_that_waited_at_an_empty_server_is_not_applied_by_an_old_version
     assert [type(outcome) for outcome in outcomes] == [Unknown]
     assert cluster.servers["C"].replica.is_member
     assert "SET" not in cluster.applied_commands()
+
+
+def test_a_custom_machine_is_served_at_its_own_version() -> None:
+    cluster = Cluster(options={"state": f"{__name__}:OwnDictionary"}, hold_version=True)
+
+    assert cluster.server.replica.machine.version == 1
+    assert (cluster.ask("SET key value"), cluster.ask("GET key")) == ("OK", "value")
+
+
+@pytest.mark.parametrize("release", [0, 2, 10])
+def test_a_peer_of_an_old_release_is_refused_until_it_is_upgraded(release: int) -> None:
+    server = MessengerHarness()
+    warnings: list[str] = []
+    server.messenger.on_old_peer = warnings.append
+
+    for _ in range(2):
+        server.receive(envelope_to_a(WhereAreYou(birth="b", release=release)))
+        server.receive(envelope_to_a())
+
+    assert (server.received, len(server.dropped)) == ([], 4)
+    (warning,) = warnings
+    assert warning.startswith("B runs release 0.9.0 or earlier")
+    assert warning.endswith("stop all servers, proxies and programs, and upgrade them together")
+
+    server.receive(envelope_to_a(WhereAreYou(birth="b", release=CURRENT_RELEASE)))
+    server.receive(envelope_to_a())
+    assert len(server.received) == 2

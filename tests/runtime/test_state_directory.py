@@ -67,19 +67,20 @@ def test_a_missing_only_copy_is_refused_until_all_files_are_gone(disk: Disk) -> 
     assert disk.reload(is_only_copy=True) is None
 
 
-@pytest.mark.parametrize("kind", STORAGE_CLASSES)
+@pytest.mark.parametrize("name", ["A.state", "A.sqlite3", "A.json"])
 @pytest.mark.parametrize("target", ["unmounted/state", None])
 def test_a_dangling_symlink_is_not_a_missing_state(
-    disk: Disk, kind: type[FileStorage], target: str | None
+    disk: Disk, name: str, target: str | None
 ) -> None:
     """The target's volume may be unmounted, or the symlink may be a loop."""
     disk.path.unlink()
-    disk.path.symlink_to(target or disk.path)
+    link = disk.path.with_name(name)
+    link.symlink_to(target or link)
 
-    with pytest.raises(StorageError, match=r"is not accessible|the state of A is in"):
-        disk.open(kind).load()
+    with pytest.raises(StorageError, match="is not accessible"):
+        disk.open().load()
 
-    assert disk.path.is_symlink()
+    assert link.is_symlink()
 
 
 def test_a_symlink_to_a_missing_directory_is_refused(disk: Disk, tmp_path: Path) -> None:

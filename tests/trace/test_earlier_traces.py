@@ -72,6 +72,18 @@ def test_an_earlier_trace_is_checked() -> None:
     assert len(checked_invariants) > 0
 
 
+def test_a_trace_with_the_timer_vouch_and_the_reason_unsure_opens() -> None:
+    """Release 0.3.0 wrote it. Its restarted servers asked their peers before they voted."""
+    path = OLD_TRACE_PATH.with_name("vouching.ndjson.gz")
+    events = list(read_trace(path))
+
+    assert any(event.fields.get("timer") == "vouch" for event in events)
+    assert any(event.fields.get("reason") == "unsure" for event in events)
+    assert str(text_diagram(events))
+    assert any("its disk may be an older copy" in why[1] for why in explain(events).why if why)
+    assert judge([path]).violation is None
+
+
 def test_a_handwritten_trace_is_read() -> None:
     events = read_trace(OLD_TRACE_PATH.with_name("handwritten.ndjson"))
 

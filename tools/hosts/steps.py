@@ -22,9 +22,8 @@ from pathlib import Path
 from tools.hosts.machines import CHECKOUT, WAIT_SECONDS, fetch_wheels, run, wait_for
 from tools.hosts.operator import Operator, blocks, manual_commands
 
-LAST_RELEASE = "418bc40b"
-LAST_VERSION = "0.9.0"
-"""The last release with an older state machine, so that the upgrade must switch versions."""
+LAST_RELEASE = "d410f184"
+LAST_VERSION = "0.14.0"
 
 SETUP_SECTION = "running.md#Three servers on three hosts"
 SET_UP, DOWNLOAD = manual_commands(SETUP_SECTION)
@@ -575,7 +574,7 @@ def upgrade(operator: Operator) -> None:
     _write_through_proxy(operator)
     _install_until_pip_works(operator, "shop", operator.hosts["G"].root / "opt/multipaxos-proxy")
     operator.run(WRITE_BY_PROXY, expect="OK")
-    operator.run(*UPGRADE, expect="upgrade finish")
+    operator.run(*UPGRADE, expect="nothing to finish")
     _write_through_proxy(operator)
     _look_for_secrets(operator)
 
@@ -590,14 +589,11 @@ def go_back(operator: Operator) -> None:
 
 @step
 def finish(operator: Operator) -> None:
-    """Upgrade for good, beside the old proxy. The way back is then refused."""
+    """Upgrade again, beside the old proxy. Both releases have the same state machine."""
     operator.run(UPGRADE[0], f"{INSTALL[0]} A B C")
-    operator.run(*FINISH, expect="done: the chain is at version")
+    operator.run(*FINISH, expect="nothing to finish")
     _write_through_proxy(operator)
-    operator.run(*UPGRADE, GO_BACK[0])
-    operator.run(*INSTALL, code=1, expect="cannot read the cluster's state")
-    operator.run("cp -r ~/main/A ~/by-hand; scp -qr ~/by-hand 10.0.0.1:")
-    operator.run("ssh 10.0.0.1 sh by-hand/install.sh", code=2, expect="nothing was changed")
+    operator.run(*UPGRADE)
     operator.run(*UPGRADE, expect="A: is up to date")
     _write_through_proxy(operator)
 

@@ -1,9 +1,9 @@
 """
 The replicated state machines.
 
-*Machine* is short for state machine. The built-in machines have numbered versions, and a cluster
-may be running an older one. Commands run in a *keyspace*, which is a private working copy of the
-state. A collection, such as a list or a hash, is stored as a B+ tree, whose nodes are called
+*Machine* is short for state machine. The built-in machines have numbered versions, of which the
+older ones only replay stored links. Commands run in a *keyspace*, which is a private working copy
+of the state. A collection, such as a list or a hash, is stored as a B+ tree, whose nodes are called
 *pages*.
 
 The names below are loaded on first use, because a client needs only a few modules of this package.

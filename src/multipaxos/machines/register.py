@@ -29,8 +29,8 @@ class FirstRegister(StateMachine):
     """
     Stores one string, or None until it is first set.
 
-    This is the register of the first release. A cluster that began with that release uses this
-    class until the cluster switches to a later version.
+    This is the register of the first release. It replays the links of a cluster that began with
+    that release.
     """
 
     kind = "register"

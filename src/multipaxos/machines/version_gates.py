@@ -2,7 +2,7 @@
 What each version of the built-in state machines has changed.
 
 Old links must be replayed with the version that first applied them, so these numbers never change.
-Changes to individual commands are in :mod:`.keyspace.encodings` and :mod:`.versions.definitions`.
+Changes to individual commands are in :mod:`.versions`.
 """
 
 from typing import Final

@@ -26,18 +26,7 @@ from multipaxos.machines.declaring.command_parser import (
     try_parse_int,
 )
 from multipaxos.machines.declaring.declarations import DeclarationTable
-from multipaxos.machines.keyspace.encodings import (
-    CURRENT_ENCODING,
-    ENCODING_V1,
-    ENCODING_V2_V3,
-    ENCODING_V4,
-    ENCODING_V5,
-    ENCODING_V6,
-    ENCODING_V7,
-    ENCODING_V8,
-    ENCODING_V9,
-    StorageEncoding,
-)
+from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     ATTACHED,
     MILLISECOND,
@@ -54,6 +43,16 @@ from multipaxos.machines.state_machine import Command, CommandFailedError, Resul
 from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX, SIZE_LIMIT_PREFIX
 from multipaxos.machines.version_gates import NEWEST_VERSION
+from multipaxos.machines.versions.encodings import (
+    ENCODING_V1,
+    ENCODING_V2_V3,
+    ENCODING_V4,
+    ENCODING_V5,
+    ENCODING_V6,
+    ENCODING_V7,
+    ENCODING_V8,
+    ENCODING_V9,
+)
 
 
 class MachineVersion(NamedTuple):

@@ -19,7 +19,12 @@ from multipaxos.machines.execution.applying import sized_state_after
 from multipaxos.machines.execution.pipelined import unwrap_machine
 from multipaxos.machines.execution.running import run_request
 from multipaxos.machines.internal_errors import report_bug
-from multipaxos.machines.keyed_machine import COMMANDS, EXPENSIVE_COMMANDS, KeyedMachine
+from multipaxos.machines.keyed_machine import (
+    COMMANDS,
+    EXPENSIVE_COMMANDS,
+    STRING_COMMANDS,
+    KeyedMachine,
+)
 from multipaxos.machines.keyspace.cost import AbandonedError, TooCostlyError, abandonable_context
 from multipaxos.machines.keyspace.databases import database_entries, split_database
 from multipaxos.machines.keyspace.entries import value_at_time
@@ -34,7 +39,6 @@ from multipaxos.machines.pipelines import (
     split_request,
 )
 from multipaxos.machines.state_machine import Command, State
-from multipaxos.machines.versions.definitions import COMMANDS_V5
 from multipaxos.runtime.node.quota_reserve import NO_RESERVE, reserve_fraction
 from multipaxos.thresholds import (
     CHEAP_COST_MAX,
@@ -45,12 +49,11 @@ from multipaxos.thresholds import (
     SEND_COST_PER_CHARACTER,
 )
 
-_ADDED_AFTER_VERSION_5 = frozenset(COMMANDS.keys() - COMMANDS_V5.keys() - {*PUBLISH_COMMANDS})
+_COLLECTION_COMMANDS = frozenset(COMMANDS.keys() - STRING_COMMANDS - {*PUBLISH_COMMANDS})
 """
-The commands that were added after version 5 of the state machine, except for publishing.
+The commands on collections (lists, hashes, sets and so on), and a few others that came with them.
 
-Nearly all of them work on collections (lists, hashes, sets and so on), which version 5 lacked. Such
-a command may return an element, which can be as long as a value.
+Such a command may return an element, which can be as long as a value.
 """
 _STRING_READS = frozenset({"GET", "MGET"})
 """
@@ -64,7 +67,7 @@ The commands that may take more processor time as the state grows.
 
 EXPECT, which states a condition for a transaction, is included because it may wrap such a command.
 """
-_POSSIBLY_COSTLY = _CPU_HEAVY | _ADDED_AFTER_VERSION_5
+_POSSIBLY_COSTLY = _CPU_HEAVY | _COLLECTION_COMMANDS
 _POSSIBLY_COSTLY_AT_FOLLOWER = _POSSIBLY_COSTLY | _STRING_READS
 
 
@@ -214,7 +217,7 @@ def _element_characters(state: State, commands: Iterable[Command]) -> int:
     counts = Counter(
         (command[1], split_database(command)[1])
         for command in commands
-        if command[0] in _ADDED_AFTER_VERSION_5 and command[1:]
+        if command[0] in _COLLECTION_COMMANDS and command[1:]
     )
     total = 0
     for (key, database), count in counts.items():
