@@ -74,21 +74,17 @@ class SimulatedStore:
         *,
         quota_mib: int = 1,
         version: int = CURRENT_RELEASE,
+        value: object = None,
         has_master: bool = False,
         **settings: Any,
     ) -> None:
         """
         Start the server with these *settings*. With *has_master*, it is one of three.
 
-        For an older state machine *version* there are three servers too. Server C is then cut off,
-        which keeps the chain from upgrading.
+        The chain begins with the state *value* at this *version*, and switches to the newest.
         """
-        is_single_server = version == CURRENT_RELEASE and not has_master
-        self.cluster = Cluster(
-            has_master=has_master, uids="A" if is_single_server else "ABC", **settings
-        )
-        self.cluster.cut_off = set() if version == CURRENT_RELEASE else {"C"}
-        self.cluster.restart_with_settings(quota_mib=quota_mib, machine_version=version)
+        self.cluster = Cluster(has_master=has_master, uids="ABC" if has_master else "A", **settings)
+        self.cluster.restart_with_settings(value, quota_mib=quota_mib, machine_version=version)
         self.server = server = self.cluster.server
         self.changes: list[tuple[bytes, bytes | None]] = []
         self.links: list[Any] = self.cluster.links["A"]

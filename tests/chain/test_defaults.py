@@ -1,11 +1,8 @@
 """Tests the defaults of the replica's base class, when no strategy overrides them."""
 
-from dataclasses import replace
-
 import pytest
 from tests.chain.support import ManualReplica
 
-from multipaxos.chain.messages import IAmAt
 from multipaxos.machines.register import Register
 
 
@@ -23,13 +20,9 @@ def test_a_server_is_not_handing_over_by_default() -> None:
 def test_an_old_chain_begins_with_the_first_version_of_a_custom_machine(
     has_chain: bool, version: int
 ) -> None:
-    """Some servers may lack the newest version. A peer of an older release disables the quota."""
+    """Some servers may lack the newest version."""
     server = ManualReplica(machine=Custom(), empty_disk=not has_chain).replica
-    position_report = IAmAt(
-        asked_in="", birth="b", newborn=True, may_have_voted_on=0, founders=(), founding=None
-    )
-    server.whereabouts["B"] = replace(position_report, release=2)
 
     rules = server.first_rules()
 
-    assert (rules.machine_version, rules.quota_mib) == (version, 0)
+    assert rules.machine_version == version

@@ -3,11 +3,18 @@
 import pytest
 
 from multipaxos.chain.links import DecidedLink, NewMaster, Nothing, merged_renewal_count
-from multipaxos.runtime.storage.history import merge_renewals, unmerged_max
+from multipaxos.runtime.storage.history import RecentLinks
 
 
 def lease(number: int, *, uid: str = "A", seconds: float = 2.0, bid: str = "b") -> DecidedLink:
     return DecidedLink(number=number, link=NewMaster(uid=uid, lease_seconds=seconds, bid=bid))
+
+
+def merge_renewals(links: list[DecidedLink]) -> list[DecidedLink]:
+    """Return *links* as a history keeps them once they are old."""
+    history = RecentLinks(links_max=10)
+    history.add_decided([*links, DecidedLink(number=100, link=Nothing())])
+    return history.newest(10)[:-1]
 
 
 def test_a_lease_and_its_renewals_become_one_link() -> None:
@@ -40,5 +47,8 @@ def test_an_unmerged_lease_counts_no_renewals(bid: str | None) -> None:
 
 
 def test_the_newer_half_of_the_history_is_not_merged() -> None:
-    assert unmerged_max(history_max=1_000) == 500
-    assert unmerged_max(history_max=1) == 0
+    history = RecentLinks(links_max=6)
+
+    history.add_decided(map(lease, range(10)))
+
+    assert history.newest(6) == [lease(6, bid="renewals:6"), lease(7), lease(8), lease(9)]

@@ -7,23 +7,12 @@ import pytest
 from tests.cli.loopback_cluster import LoopbackCluster
 
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.register import FirstRegister
 
 
 @pytest.fixture
 def register(tmp_path: Path) -> Iterator[LoopbackCluster]:
     """Yield a cluster that stores one value without a key, and other values by key."""
     cluster = LoopbackCluster(tmp_path)
-    yield cluster
-    cluster.close()
-
-
-@pytest.fixture
-def first_register(tmp_path: Path) -> Iterator[LoopbackCluster]:
-    """Yield a cluster with the first release's state machine, which has no keys."""
-    directory = tmp_path / "first"
-    directory.mkdir()
-    cluster = LoopbackCluster(directory, FirstRegister())
     yield cluster
     cluster.close()
 

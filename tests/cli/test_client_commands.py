@@ -145,15 +145,6 @@ def test_a_stale_read_is_labelled(register: LoopbackCluster) -> None:
 # -- commands with and without keys ----------------------------------------------------------------
 
 
-def test_the_lack_of_keys_in_an_old_chain_is_explained(first_register: LoopbackCluster) -> None:
-    message = (
-        "This chain has no keys yet. Once all servers run this version, add them with: "
-        f"'multipaxos rules set machine_version 2 --config {first_register.config_path}'\n"
-    )
-    for arguments in (["get", "k"], ["get", "k", "--stale"], ["set", "k", "v"], ["delete", "k"]):
-        check_output(first_register, arguments, message, 2)
-
-
 @pytest.mark.parametrize(
     "arguments", [["get"], ["set", "v"], ["cas", "a", "b"], ["get", "--stale"]]
 )
@@ -420,14 +411,17 @@ def test_a_prefix_is_watched(dictionary: LoopbackCluster) -> None:
     assert run(dictionary, "watch", "k", "--prefix", "jobs/").exit_code == 2
 
 
-def test_advice_shows_no_password(first_register: LoopbackCluster) -> None:
-    address = "{}:{}".format(*first_register.by_uid["A"].endpoint)
-    assert f" --via {address}'" in run(first_register, "get", "k", "--via", address).stderr
-    first_register.by_uid["A"].password = "sesame"
+def test_advice_shows_no_password(register: LoopbackCluster) -> None:
+    address = "{}:{}".format(*register.by_uid["A"].endpoint)
+    refusal = b"-REFUSED first run 'multipaxos upgrade finish'\r\n"
+    register.by_uid["A"].scripted_replies.extend([refusal] * 2)
+    assert f" --via {address}'" in run(register, "get", "k", "--via", address).stderr
+    register.by_uid["A"].password = "sesame"
 
-    stderr = run(first_register, "get", "k", "--via", f"redis://:sesame@{address}").stderr
+    stderr = run(register, "get", "k", "--via", f"redis://:sesame@{address}").stderr
 
-    assert stderr.endswith(" --via ADDRESSES'\n")
+    assert " --via ADDRESSES'" in stderr
+    assert "sesame" not in stderr
 
 
 def test_missed_changes_are_reported(register: LoopbackCluster) -> None:

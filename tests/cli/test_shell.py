@@ -221,9 +221,7 @@ def test_a_pipe_can_give_json(dictionary: LoopbackCluster) -> None:
     assert result.exit_code == 2
 
 
-def test_help_names_all_commands(
-    register: LoopbackCluster, first_register: LoopbackCluster
-) -> None:
+def test_help_names_all_commands(register: LoopbackCluster) -> None:
     assert run(register, "help\n").stdout.splitlines() == [
         *(form.usage for form in Register.forms.values()),
         "help [command]",
@@ -231,4 +229,3 @@ def test_help_names_all_commands(
         "status",
         "watch [key]",
     ]
-    assert "This chain has no keys" in run(first_register, "watch k\n").stderr

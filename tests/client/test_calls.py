@@ -165,7 +165,7 @@ def test_an_unknown_outcome_from_the_chain_is_final() -> None:
         update = Update(request_id=RequestID(client, 1), command=("GET",), since=1)
         outcome = outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
         assert isinstance(outcome, Unknown)
-        reply = _error(f"UNKNOWN {outcome.reason}")
+        reply = _error(f"UNKNOWN:{outcome.code} {outcome.reason}")
         assert RequestState().handle_reply(A, reply) == outcome
 
 

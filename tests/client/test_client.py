@@ -375,7 +375,7 @@ def test_a_server_without_command_docs_is_a_protocol_error() -> None:
 
 def test_a_client_whose_session_was_evicted_resends_under_a_new_id() -> None:
     """The server did not propose the request, so a new one cannot be a duplicate."""
-    evicted_reply = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
+    evicted_reply = f"-UNKNOWN:NOT_PROPOSED {NOT_PROPOSED.reason}\r\n".encode()
     chosen = b"*2\r\n:9\r\n$4\r\ntrue\r\n"
     with scripted_client(HANDSHAKE_REPLIES, evicted_reply, b":9\r\n", chosen) as (client, requests):
         assert client.propose("x") == Chosen(link=9, result=True)
@@ -387,7 +387,7 @@ def test_a_client_whose_session_was_evicted_resends_under_a_new_id() -> None:
 
 def test_a_repeated_request_keeps_its_id() -> None:
     """The request may have been applied before its session was evicted."""
-    evicted_reply = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
+    evicted_reply = f"-UNKNOWN:NOT_PROPOSED {NOT_PROPOSED.reason}\r\n".encode()
     with scripted_client(HANDSHAKE_REPLIES, evicted_reply) as (client, requests):
         request = Request(request_id=RequestID("c", 1), since=1, command=("SET", "x"))
 
@@ -396,20 +396,9 @@ def test_a_repeated_request_keeps_its_id() -> None:
     assert len(requests) == 2
 
 
-@pytest.mark.parametrize(
-    "replies",
-    [
-        [b"-REFUSED:BUSY in other words\r\n"],
-        [
-            b"-ERR wrong number of arguments for 'multipaxos|recover' command\r\n",
-            b"-REFUSED it asks the other members first: it has just started\r\n",
-        ],
-    ],
-    ids=["today", "release 0.8"],
-)
-def test_a_recovery_that_must_wait_has_a_code(replies: list[bytes]) -> None:
+def test_a_recovery_that_must_wait_has_a_code() -> None:
     with (
-        scripted_client(HANDSHAKE_REPLIES, *replies) as (client, _),
+        scripted_client(HANDSHAKE_REPLIES, b"-REFUSED:BUSY in other words\r\n") as (client, _),
         pytest.raises(RefusedError) as refused,
     ):
         # The argument is the id of the chain that the new cluster replaces.
@@ -418,16 +407,9 @@ def test_a_recovery_that_must_wait_has_a_code(replies: list[bytes]) -> None:
     assert refused.value.code is Code.BUSY
 
 
-@pytest.mark.parametrize(
-    "error",
-    [
-        b"-REFUSED:NO_MEMORY in other words\r\n",
-        b"-REFUSED this server's memory has no room for a larger state: delete keys\r\n",
-    ],
-    ids=["today", "release 0.8"],
-)
-def test_a_lack_of_memory_has_a_code(error: bytes) -> None:
+def test_a_lack_of_memory_has_a_code() -> None:
     """The process that replicates a Valkey server through the cluster relies on this code."""
+    error = b"-REFUSED:NO_MEMORY in other words\r\n"
     with scripted_client(HANDSHAKE_REPLIES, error) as (client, _):
         assert client.propose("x").code == "NO_MEMORY"
 

@@ -28,7 +28,7 @@ from multipaxos.client.transport.backend import run_blocking
 from multipaxos.machines.charter import CONCURRENT_CHANGE_ERROR, apply_charter_command
 from multipaxos.machines.state_machine import Command, Failure
 
-NOT_MEMBER_REPLY = b"-REFUSED a is not a member of the cluster: ask b or c\r\n"
+NOT_MEMBER_REPLY = b"-REFUSED:NOT_MEMBER a is not a member of the cluster: ask b or c\r\n"
 
 
 class Harness:

@@ -88,27 +88,12 @@ def test_request_is_chosen_by_the_first_server(harness: Harness) -> None:
         ("UNKNOWN:NOT_PROPOSED in other words", "12"),
         ("REFUSED:LATER busy, with a code of a later release", "1"),
         ("UNKNOWN:LATER it waited so long, with a code of a later release", "11"),
-        ("REFUSED busy: 7 updates wait already", "11"),
-        ("REFUSED A is not a member of the cluster: ask B or C", "11"),
-        ("UNKNOWN it waited so long that the chain may have forgotten it", "1"),
-        ("UNKNOWN a later request of this client, 2, is in the chain", "1"),
-        (
-            (
-                "UNKNOWN it waited so long that the chain may have forgotten it; this time it "
-                "was not proposed"
-            ),
-            "12",
-        ),
     ],
 )
 def test_the_code_of_an_error_decides_on_a_retry(
     harness: Harness, error: str, sequences: str
 ) -> None:
-    """
-    The message matters only if there is no code, as with servers up to release 0.4.
-
-    *sequences* has one digit for each attempt: its sequence number.
-    """
+    """*sequences* has one digit for each attempt: its sequence number."""
     harness.cluster.servers[A].scripted_replies.append(f"-{error}\r\n".encode())
 
     harness.execute("SET", "x")
@@ -303,7 +288,7 @@ def test_a_bulk_length_error_is_reported_as_too_large(harness: Harness) -> None:
 
 def test_a_busy_server_is_skipped_after_a_pause(harness: Harness) -> None:
     harness.cluster.servers[A].scripted_replies.append(
-        b"-REFUSED busy: 200 updates wait already\r\n"
+        b"-REFUSED:BUSY busy: 200 updates wait already\r\n"
     )
 
     assert harness.execute("SET", "x") == Chosen(link=1, result=True)
@@ -331,7 +316,7 @@ def test_a_server_is_not_blamed_if_a_queued_call_leaves_it_little_time(harness: 
 
 def test_a_request_is_refused_if_all_servers_stay_busy(harness: Harness) -> None:
     for server in harness.cluster.servers.values():
-        server.scripted_replies.extend([b"-REFUSED busy: 200 updates wait already\r\n"] * 100)
+        server.scripted_replies.extend([b"-REFUSED:BUSY busy: 200 updates wait already\r\n"] * 100)
 
     assert harness.execute("SET", "x") == Refused(reason="busy: 200 updates wait already")
 
@@ -443,7 +428,7 @@ def test_a_retry_after_session_eviction_keeps_its_id(fault: bytes, times_applied
 @pytest.mark.parametrize("fault", [LOSE_REPLY, HANG])
 def test_a_resent_request_is_retried_under_its_new_id(fault: bytes) -> None:
     harness = harness_with_evicted_session()
-    not_proposed = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
+    not_proposed = f"-UNKNOWN:NOT_PROPOSED {NOT_PROPOSED.reason}\r\n".encode()
     harness.cluster.servers[A].scripted_replies.extend([not_proposed, fault])
 
     assert isinstance(harness.execute("SET", "z"), Chosen)

@@ -129,7 +129,7 @@ def test_outcomes_without_a_result_are_errors(cluster: SocketCluster, value: Sto
     with pytest.raises(RefusedError, match="too large"):
         value.set("x")
     cluster.servers[A].scripted_replies.append(
-        b"-UNKNOWN it waited so long that it may be forgotten\r\n"
+        b"-UNKNOWN:FORGOTTEN it waited so long that it may be forgotten\r\n"
     )
     with pytest.raises(UnknownOutcomeError, match="it waited so long"):
         value.set("x")

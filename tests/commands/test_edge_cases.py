@@ -51,9 +51,8 @@ def test_a_script_lists_only_what_it_has_set_after_a_flush() -> None:
 
 
 def test_a_script_that_copies_a_ttl_does_not_extend_it() -> None:
-    """Before version 7, the link must record when the script read the TTL, or the TTL grows."""
+    """The link must record when the script read the TTL, or the TTL grows."""
     store = SimulatedStore()
-    store.server.replica.machine = store.server.replica.newest_machine.of_version(6)
     store.send([(b"SET", b"old", b"1", b"EX", b"900")])
 
     eval_script(store, "redis.call('set', 'new', 1, 'px', redis.call('pttl', 'old'))")
@@ -61,26 +60,6 @@ def test_a_script_that_copies_a_ttl_does_not_extend_it() -> None:
     assert "AT" in store.links[-1].updates[0].command
     old, new = store.send([(b"PTTL", b"old"), (b"PTTL", b"new")])
     assert new <= old + 1
-
-
-def test_getstamp_in_a_script_becomes_a_condition_of_its_link_in_version_6() -> None:
-    store = SimulatedStore()
-    store.server.replica.machine = store.server.replica.newest_machine.of_version(6)
-    store.send([(b"SET", b"k", b"1")])
-
-    eval_script(store, "redis.call('getstamp', 'k') redis.call('incr', 'n')")
-
-    assert "GETSTAMP" in store.links[-1].updates[0].command
-
-
-def test_in_version_2_a_script_compares_values_and_cannot_list_keys() -> None:
-    """Comparing a value is the only transaction condition that version 2 has."""
-    store = SimulatedStore()
-    store.server.replica.machine = store.server.replica.newest_machine.of_version(2)
-
-    assert eval_script(store, "return redis.call('incr', 'n')") == 1
-    assert store.links[-1].updates[0].command[:4] == ("TRANSACTION", "2", "WATCHED", "n")
-    assert "until all servers are upgraded" in eval_script(store, "return redis.call('dbsize')")
 
 
 def test_preprocessing_leaves_an_invalid_command_unchanged() -> None:

@@ -322,30 +322,6 @@ def test_a_backup_reports_a_collection_as_one_entry() -> None:
     assert "pages" not in replicated_settings
 
 
-@pytest.mark.parametrize("version", [3, 4, 5])
-def test_collection_commands_are_refused_until_the_version_switch(version: int) -> None:
-    cluster = Cluster()
-    cluster.cut_off = {"C"}
-    cluster.restart_with_settings(machine_version=version)
-    client = cluster.connect()
-    push = ["LPUSH", "a", "1"]
-
-    replies = [
-        client.ask(*push),
-        *client.ask_all(["LLEN", "a"], push),
-        client.ask_all(["MULTI"], push, ["EXEC"])[-1],
-        client.eval("return redis.call('LPUSH', 'a', 1)"),
-    ]
-
-    for reply in replies:
-        assert "is not available until the cluster has switched to version 6" in reply
-    cluster.cut_off = set()
-    cluster.run_until(
-        lambda: all(server.replica.machine.version > 5 for server in cluster.servers.values())
-    )
-    assert client.ask(*push) == 1
-
-
 def test_a_subclass_inherits_no_collections() -> None:
     """A subclass has its own version numbers, so older servers could not detect new commands."""
 

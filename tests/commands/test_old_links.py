@@ -1,5 +1,6 @@
 """Links recorded by old releases replay with the same results, and old chains can be upgraded."""
 
+from dataclasses import replace
 from pathlib import Path
 from typing import ClassVar
 
@@ -57,11 +58,16 @@ def test_the_upgrade_to_version_4_encodes_binary_values_in_base64(data: bytes) -
 
 def test_a_chain_switches_versions_only_when_every_member_has_answered() -> None:
     cluster = Cluster()
-    cluster.cut_off = {"C"}
+    cluster.ask("SET a 1")
+    cluster.config = replace(cluster.config, hold_version=True)
     cluster.restart_with_settings(machine_version=3)
+    cluster.config = replace(cluster.config, hold_version=False)
+    cluster.cut_off = {"C"}
+    cluster.stop("ABC")
+    cluster.start("ABC")
+    cluster.run(10)
     client = cluster.connect()
-    client.ask("SET", "a", "\0")
-    assert client.ask("COPY", "a", "b") == "-ERR unknown command 'COPY'"
+    assert "still at version 3" in client.ask("COPY", "a", "b")
 
     cluster.cut_off = set()
     cluster.run_until(
@@ -70,7 +76,7 @@ def test_a_chain_switches_versions_only_when_every_member_has_answered() -> None
         )
     )
 
-    assert client.ask_all(["COPY", "a", "b"], ["CAS", "b", "\0", "c"]) == [1, "OK"]
+    assert client.ask_all(["COPY", "a", "b"], ["CAS", "b", "1", "c"]) == [1, "OK"]
 
 
 def test_a_custom_subclass_keeps_its_old_behavior() -> None:

@@ -68,7 +68,6 @@ def test_a_crash_while_the_file_is_made_does_not_stop_the_next_start(tmp_path: P
 
     reopened = open_storage(tmp_path)
 
-    assert reopened.path.name + ".new" in leftover_names
     assert reopened.path.name not in leftover_names
     assert reopened.load() is None
     reopened.save(Save(state=STATE))

@@ -14,7 +14,7 @@ from multipaxos.cli import main
 from multipaxos.cli.cluster_access import connections
 from multipaxos.configuration.config import built_in_config
 from multipaxos.joining.peer_list import parse_entry
-from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.register import Register
 from multipaxos.runtime.storage import LogStorage
 
 __all__ = ["machine"]
@@ -55,7 +55,7 @@ def test_a_cluster_that_is_held_at_an_old_version_serves_after_upgrade_finish(ma
     machine.kill_server("data")
     uid = parse_entry(variables["peers"], "peers").uid
     options = {"cluster": "joined", "uid": uid, "sessions_max": 1024, "history_max": 9}
-    with closing(LogStorage(machine.folder / "data", machine=Dictionary(), **options)) as storage:
+    with closing(LogStorage(machine.folder / "data", machine=Register(), **options)) as storage:
         state = storage.load()
         charter = state.snapshot.charter
         charter = replace(charter, rules=replace(charter.rules, machine_version=10))

@@ -16,7 +16,6 @@ from harness.virtual.users import ServerWithUsers, make_user
 
 from multipaxos.front_end.commands import proxy_protocol
 from multipaxos.front_end.commands.actions import SubscriptionKind
-from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
 from multipaxos.front_end.commands.request_reader import UNAUTHENTICATED_ARGUMENT_BYTES_MAX
 from multipaxos.front_end.commands.script_protocol import (
     Apply,
@@ -258,14 +257,11 @@ def test_users_share_no_session(auth_server: ServerWithUsers) -> None:
     assert sees_secret == [True, True, False]
 
 
-@pytest.mark.parametrize("is_old_release", [False, True])
 def test_the_proxy_refuses_commands_until_the_cluster_is_upgraded(
-    auth_server: ServerWithUsers, is_old_release: bool
+    auth_server: ServerWithUsers,
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(proxy_connection, "supports_script_effects", lambda _: False)
-        if is_old_release:
-            patch.delitem(COMMAND_TABLE["MULTIPAXOS"], "PROXY")
+        patch.setattr(proxy_connection, "why_version_unserved", lambda _: "it is old")
         harness = ProxyHarness(auth_server)
         client = harness.connect("AUTH bob pw", "INCR n")
         auth_server.run(1)

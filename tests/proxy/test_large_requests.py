@@ -92,16 +92,6 @@ def test_a_command_takes_very_many_arguments(cluster: Cluster, harness: ProxyHar
 
 
 @pytest.mark.slow
-def test_version_7_keeps_its_lower_limits() -> None:
-    """At state machine version 7, peers may run an older release, and all must refuse alike."""
-    client = Cluster(uids="A", version=7).connect()
-
-    assert client.ask("SET", "k", "x" * 5 * 2**20) == "OK"
-    assert "at most 4194304" in client.ask("RPUSH", "q", "x" * 5 * 2**20)
-    assert "too many elements" in client.ask("SADD", "s", *range(ARGUMENT_COUNT))
-
-
-@pytest.mark.slow
 def test_a_small_memory_lowers_the_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(actions, "memory_limit_bytes", lambda: 96 * 2**20)
     client = Cluster(uids="A").connect()

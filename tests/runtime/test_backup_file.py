@@ -190,10 +190,13 @@ def test_a_restored_chain_has_the_state_and_higher_link_numbers(tmp_path: Path) 
     assert load_backup_file(tmp_path / "B.backup", Dictionary()) is None
 
 
-def test_a_restore_with_hold_version_keeps_the_machine_version_of_the_backup() -> None:
+@pytest.mark.parametrize("version, pinned", [(3, None), (10, None), (11, 11)])
+def test_a_restore_with_hold_version_keeps_the_version_of_the_backup_if_it_is_served(
+    version: int, pinned: int | None
+) -> None:
     """A restore must not make an upgrade irreversible."""
-    version_3_backup = make_backup(SMALL_STATE).replace(b'"version":2', b'"version":3')
-    *lines, _ = version_3_backup.splitlines(keepends=True)
+    old_backup = make_backup(SMALL_STATE).replace(b'"version":2', b'"version":%d' % version)
+    *lines, _ = old_backup.splitlines(keepends=True)
     text = b"".join([*lines, trailer_line(hashlib.sha256(b"".join(lines)).hexdigest())])
     bootstrapping_class = compose(("rejoin",))  # Only the mixin that creates or joins a chain.
     replica = ManualReplica(bootstrapping_class, empty_disk=True, machine=Dictionary())
@@ -203,7 +206,8 @@ def test_a_restore_with_hold_version_keeps_the_machine_version_of_the_backup() -
         reader, Dictionary(), now_microseconds=0, holds_version=True
     )
 
-    assert replica.replica.first_rules().machine_version == 3
+    assert replica.replica.backup.pinned_version == pinned
+    assert replica.replica.first_rules().machine_version == 11
 
 
 def test_an_older_version_of_the_state_is_converted(tmp_path: Path) -> None:

@@ -863,10 +863,8 @@ def test_watchers_are_notified_later_and_get_batched_changes() -> None:
     assert watchers[0][1].take().count(b"change") == 1
 
 
-def test_an_out_of_memory_error_reaches_a_proxy_without_its_code() -> None:
-    """Redis proxies up to release 0.8 cannot decode the code, but must split a refused batch."""
+def test_an_out_of_memory_error_makes_a_proxy_split_its_batch() -> None:
     answer = Answer.from_outcome(1, STATE_EXCEEDS_MEMORY)
 
-    assert answer.code is None
     assert must_split_pipeline(answer.outcome())
     assert must_split_pipeline(STATE_EXCEEDS_MEMORY)

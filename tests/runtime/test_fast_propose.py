@@ -58,7 +58,6 @@ LIMITED_LOGINS = [
 CONFIGS = {
     "dictionary": CommandConfig(machine=Dictionary(), value_bytes_max=10**6),
     "register": CommandConfig(machine=Register(), value_bytes_max=10**6),
-    "version 3": CommandConfig(machine=Dictionary().of_version(3), value_bytes_max=10**6),
     "limits": CommandConfig(
         machine=Dictionary(), value_bytes_max=1000, forbidden_commands={"GET": "ERR not here"}
     ),

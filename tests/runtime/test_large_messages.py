@@ -109,8 +109,9 @@ def test_a_large_message_is_encoded_in_the_background() -> None:
     for item in (envelope, copy, envelope_from_a(accept_message(1))):
         server.messenger.send(item)
 
-    counts = len(callback_calls), len(server.reactor.sent_datagrams)
-    assert (*counts, server.reactor.attempts) == (2, 1, [])
+    sent_at_once = [decode_envelope(text).message for text, _ in server.reactor.sent_datagrams]
+    assert [m for m in sent_at_once if m != LongMessageComing()] == [accept_message(1)]
+    assert (len(callback_calls), server.reactor.attempts) == (2, [])
     assert server.messenger.large_messages.busy_seconds() > 0
     server.reactor.advance(0)
     sent = [attempt.succeed().drain() for attempt in server.reactor.attempts]

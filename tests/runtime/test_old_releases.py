@@ -12,7 +12,7 @@ from multipaxos.chain.messages import CURRENT_RELEASE, WhereAreYou
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.version_gates import NEWEST_VERSION
 
-CURE = "'multipaxos upgrade finish'"
+CURE = "multipaxos upgrade finish"
 
 
 class OwnDictionary(Dictionary):
@@ -111,7 +111,7 @@ def test_a_write_that_waited_at_an_empty_server_is_not_applied_by_an_old_version
 
 
 def test_a_custom_machine_is_served_at_its_own_version() -> None:
-    cluster = Cluster(options={"state": f"{__name__}:OwnDictionary"}, hold_version=True)
+    cluster = Cluster(options={"state": f"{__name__}:OwnDictionary"})
 
     assert cluster.server.replica.machine.version == 1
     assert (cluster.ask("SET key value"), cluster.ask("GET key")) == ("OK", "value")

@@ -7,7 +7,7 @@ import pytest
 from tests.runtime.fake_sockets import B_ADDRESS, MessengerHarness, envelope_from_a, envelope_to_a
 
 from multipaxos.chain.links import Founding
-from multipaxos.chain.messages import IAmAt, WhereAreYou
+from multipaxos.chain.messages import CURRENT_RELEASE, IAmAt, WhereAreYou
 from multipaxos.runtime.codec import decode_envelope, encode_envelope
 from multipaxos.runtime.peers import probes
 from multipaxos.runtime.peers.receiving import DropReason
@@ -67,14 +67,14 @@ def test_a_reply_gets_the_time_of_its_probe(monkeypatch: pytest.MonkeyPatch) -> 
     assert b"asked_at" not in server.reactor.sent_datagrams[-1][0]
 
 
-@pytest.mark.parametrize("birth", ["07be", "07be.1a2b3c4d"], ids=["older version", "this version"])
+@pytest.mark.parametrize("birth", ["07be", "07be.1a2b3c4d"], ids=["without", "with"])
 def test_a_reply_echoes_the_nonce_of_the_probe(birth: str) -> None:
     server = MessengerHarness()
 
-    server.receive(envelope_to_a(WhereAreYou(birth=birth, release=1)))
+    server.receive(envelope_to_a(WhereAreYou(birth=birth, release=CURRENT_RELEASE)))
     server.messenger.send(envelope_from_a(probe_reply("07be")))
 
-    assert server.received == [envelope_to_a(WhereAreYou(birth="07be", release=1))]
+    assert server.received == [envelope_to_a(WhereAreYou(birth="07be", release=CURRENT_RELEASE))]
     assert server.reactor.sent_datagrams == [
         (encode_envelope(envelope_from_a(probe_reply(birth))), B_ADDRESS)
     ]

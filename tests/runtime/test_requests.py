@@ -34,12 +34,11 @@ def start_server(
     without_shortcuts: bool = False,
     state: DurableState | None = None,
     machine: str = "dictionary",
-    version: int | None = None,
 ) -> tuple[ServerRequests, Clock]:
     """Start a cluster of one server, and return its request handler and its clock."""
     disabled = ("upgrade", NON_TEXTBOOK_GROUP) if without_shortcuts else ("upgrade",)
     options = {"state": machine, "without": disabled}
-    cluster = Cluster(uids="A", has_master=False, version=version, options=options)
+    cluster = Cluster(uids="A", has_master=False, options=options)
     if state is not None:
         cluster.restart("A", state)
     vars(cluster.server.requests).update(port=cluster.server.port)

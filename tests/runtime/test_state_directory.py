@@ -13,7 +13,6 @@ from tests.runtime.test_storage import STATE, Disk, save_of_links
 
 from multipaxos.chain.effects import Save
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage import LogStorage
 from multipaxos.runtime.storage.base import FileStorage
 from multipaxos.system.files import sync_file
 
@@ -128,7 +127,7 @@ def test_the_state_of_an_earlier_incarnation_is_reported(disk: Disk, tmp_path: P
 def test_a_dropped_tail_is_reported_once(tmp_path: Path) -> None:
     """The zeros that a log preallocates do not count as dropped bytes."""
     warnings: list[str] = []
-    disk = Disk(LogStorage, tmp_path)
+    disk = Disk(tmp_path)
     running_storage(disk)
     disk.close()
     # Append a torn record of five bytes.

@@ -22,7 +22,7 @@ from twisted.internet.error import CannotListenError
 
 from composable_paxos import LOWEST, Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain.links import Nothing
-from multipaxos.chain.messages import Envelope, Sync, WhereAreYou
+from multipaxos.chain.messages import CURRENT_RELEASE, Envelope, Sync, WhereAreYou
 from multipaxos.configuration.config import Address, Config, ServerConfig, built_in_config
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.runtime.codec import MalformedDatagramError, encode_envelope
@@ -80,7 +80,7 @@ def test_only_a_valid_message_marks_a_peer_as_responsive() -> None:
         now=lambda: now[0],
     )
     messenger.listen(FakeReactor())
-    probe = envelope_to_a(WhereAreYou(birth="4f1c"))
+    probe = envelope_to_a(WhereAreYou(birth="4f1c", release=CURRENT_RELEASE))
 
     for envelope in (envelope_to_a(), envelope_to_a(), probe, envelope_to_a(cluster="test")):
         messenger.receive([(encode_envelope(envelope), B_ADDRESS)])

@@ -14,7 +14,6 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.texts import text_of, value_from_bytes
 from multipaxos.runtime.peers.frames import MESSAGE_BYTES_MAX
 from multipaxos.runtime.storage.backup_file import LINE_BYTES_MAX
-from multipaxos.strategies.upgrade import Upgrading
 
 KEY = b"\xffkey"
 VALUE = b"\x80\0data"
@@ -60,20 +59,18 @@ def raw_requester(cluster: Cluster) -> Callable[..., object]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("request_path", REQUEST_PATHS)
-@pytest.mark.parametrize("version, stored", [(3, ESCAPED_VALUE), (4, BASE64_VALUE)])
 def test_a_binary_value_is_stored_alike_on_every_request_path(
-    monkeypatch: pytest.MonkeyPatch, cluster: Cluster, request_path: str, version: int, stored: str
+    cluster: Cluster, request_path: str
 ) -> None:
-    # Keep the cluster from upgrading its state machine automatically.
-    monkeypatch.setattr(Upgrading, "_next_upgrade_command", lambda _: None)
-    cluster.restart_with_settings(machine_version=version)
     call = raw_requester(cluster)
 
     for command in REQUEST_PATHS[request_path]:
         call(*command)
 
     assert call("GET", KEY) == call("EVAL", "return redis.call('get', KEYS[1])", "1", KEY) == VALUE
-    assert as_entries(cluster.servers["A"].replica.snapshot.value) == Map({ESCAPED_KEY: stored})
+    assert as_entries(cluster.servers["A"].replica.snapshot.value) == Map(
+        {ESCAPED_KEY: BASE64_VALUE}
+    )
     assert call("KEYS", b"\xff?e*") == [KEY]
     assert call("CAS", KEY, VALUE, "new") == b"OK"
 

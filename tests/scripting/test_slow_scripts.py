@@ -11,7 +11,6 @@ from tests.scripting.test_replication import INCREMENT_SCRIPT, wait_for_sorted_r
 
 from multipaxos.chain.links import updates_in
 from multipaxos.machines import script_keyspace
-from multipaxos.machines.keyspace import legacy_cost_limits
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.runtime.scripting import runner
 
@@ -244,25 +243,6 @@ def test_slow_scripts_run_in_sequence_and_survive_a_failover(cluster: Cluster) -
 
 
 # ----------------------------------------------------------------------------------------- backlogs
-
-
-@pytest.mark.no_coverage
-def test_a_script_is_exempt_from_the_command_cost_limit_of_version_8() -> None:
-    """The scheduler of the task queue Huey pops all due tasks like this."""
-    script = """
-        local due = redis.call('zrangebyscore', KEYS[1], '-inf', 1199)
-        if redis.call('zremrangebyscore', KEYS[1], '-inf', 1199) == #due then return due end
-    """
-    # The version is that of the state machine.
-    client = Cluster(version=8).connect()
-    client.ask("ZADD", "z", *(argument for n in range(2000) for argument in (n, f"task{n}")))
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(legacy_cost_limits, "COMMAND_COST_MAX", 100_000)
-        assert client.ask("ZRANGE", "z", 0, 1199).startswith("-REFUSED")
-        assert client.eval(script, "z") == [f"task{n}" for n in range(1200)]
-
-    assert client.ask("ZCARD", "z") == 800
 
 
 @pytest.mark.no_coverage

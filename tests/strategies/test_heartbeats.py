@@ -164,15 +164,6 @@ def test_a_follower_that_is_behind_grants_and_catches_up() -> None:
     ]
 
 
-def test_a_follower_offers_grants_only_to_a_master_that_supports_heartbeats() -> None:
-    """Release 0.3.0 would report the offer as malformed."""
-    server = follower()
-
-    assert sent_messages(server.receive(POSITION_REQUEST), LeaseRenewed) == [("B", OFFER_TO_GRANT)]
-    assert sent_messages(server.receive(replace(POSITION_REQUEST, release=3)), LeaseRenewed) == []
-    assert sent_messages(server.receive(POSITION_REQUEST, sender="C"), LeaseRenewed) == []
-
-
 def test_a_competing_proposer_forces_a_renewal_by_link_and_is_caught_up() -> None:
     """The competitor may be partitioned from the master only."""
     server = follower()

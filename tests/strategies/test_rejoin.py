@@ -153,17 +153,6 @@ def test_i_am_at_reports_the_whole_position() -> None:
     assert sent_messages(outbox) == [("B", answer)]
 
 
-@pytest.mark.parametrize("release", [0, 1])
-def test_an_older_server_gets_no_fields_that_it_would_refuse(release: int) -> None:
-    """An older server does not know the ``clock`` field, and would drop the whole reply."""
-    server = ManualReplica(Rejoining, state=stored_state(instance=7))
-
-    ((_, answer),) = sent_messages(server.receive(WhereAreYou(birth="life-of-B", release=release)))
-
-    assert isinstance(answer, IAmAt)
-    assert answer.clock is None
-
-
 def test_forgotten_votes_are_reported_as_cast() -> None:
     """Older servers use this report to abstain from links on which they may have voted."""
     server = ManualReplica(Rejoining, state=stored_state(instance=7, votes_from=9))
@@ -172,16 +161,6 @@ def test_forgotten_votes_are_reported_as_cast() -> None:
 
     assert isinstance(answer, IAmAt)
     assert answer.may_have_voted_on == 8
-
-
-def test_an_older_server_gets_a_reply_in_its_own_format() -> None:
-    """An older server may lose its disk during a rolling upgrade."""
-    server = ManualReplica(Rejoining)
-
-    ((_, answer),) = sent_messages(server.receive(WhereAreYou(birth="b")))
-
-    assert isinstance(answer, IAmAt)
-    assert answer.release == 0
 
 
 def test_answers_to_an_earlier_incarnation_do_not_count() -> None:
@@ -256,7 +235,7 @@ def test_bootstrap_waits_for_servers_of_an_older_version() -> None:
     receive_position(server, "B", release=0)
 
     assert wait_reasons(receive_position(server, "C")) == [
-        "cannot start a chain with servers of an older version: B"
+        "cannot start a chain with servers of an older version: upgrade B"
     ]
     assert server.replica.memoryless
 

@@ -205,7 +205,7 @@ def test_a_restore_waits_for_servers_of_an_older_version() -> None:
     outbox = receive_no_chain_report(server, "C", release=CURRENT_RELEASE - 1)
 
     assert [event.text for event in events(outbox, EventKind.WAITING)] == [
-        "cannot start a chain with servers of an older version: C"
+        "cannot start a chain with servers of an older version: upgrade C"
     ]
     assert (
         sent_messages(receive_no_chain_report(server, "C", release=CURRENT_RELEASE), Prepare) != []

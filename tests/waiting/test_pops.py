@@ -9,7 +9,6 @@ import pytest
 from click.testing import CliRunner
 from harness.virtual.clients import Client
 from harness.virtual.cluster import Cluster
-from harness.virtual.request_paths import SimulatedStore
 
 from multipaxos.chain.links import updates_in
 from multipaxos.cli import main
@@ -559,13 +558,6 @@ def test_the_traces_of_pops_under_faults_are_linearizable(tmp_path: Path) -> Non
 
     assert any("withdrawn" in trace.read_text() for trace in traces)
     assert verdict.exit_code == 0, verdict.output
-
-
-def test_blocking_pops_and_publish_are_refused_until_the_version_switch() -> None:
-    """Nobody could push while the state machine is at version 5, so the wait would never end."""
-    replies = SimulatedStore(version=5).send([(b"BLPOP", b"q", b"0"), (b"PUBLISH", b"a", b"x")])
-
-    assert all("until the cluster has switched" in reply for reply in replies)
 
 
 def test_info_counts_the_keys_that_expire(cluster: Cluster) -> None:

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 from harness.virtual.cluster import Cluster
-from harness.virtual.request_paths import SimulatedStore
 from tests.waiting.test_pops import connect_blocked_client
 
 from multipaxos.machines.commands.waits import SEEN_TIME_INTERVAL_MS
@@ -135,16 +134,3 @@ def test_a_reported_idle_time_is_made_durable_by_a_link(
 
     idle_ms = client.read()[-1][0][idle_index]
     assert 2000 < idle_ms <= replica.snapshot.time // 1000 - delivered_at_us // 1000
-
-
-def test_stream_commands_are_refused_until_the_upgrade_is_finished() -> None:
-    lines = (
-        "XADD s * a 1",
-        "XREAD BLOCK 0 STREAMS s $",
-        group_read_command("ann"),
-        "XINFO STREAM s FULL",
-    )
-
-    replies = SimulatedStore(version=6).send([(*line.encode().split(),) for line in lines])
-
-    assert all("until the cluster has switched to version 7" in reply for reply in replies), replies

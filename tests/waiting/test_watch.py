@@ -63,15 +63,11 @@ def test_a_finished_job_is_not_claimed_again(cluster: Cluster, lag: str, databas
     assert other.ask("GET", "claim") is None
 
 
-def test_a_server_that_is_cut_off_refuses_the_transaction(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """During an upgrade, the server first waits for its peers, and that wait must time out."""
-    for module in ("machines.pipelines", "runtime.serving.back_end"):
-        monkeypatch.setattr(f"multipaxos.{module}.supports_watches", lambda _: False)
+def test_a_server_that_is_cut_off_refuses_the_transaction(cluster: Cluster) -> None:
     uid = cluster.followers[0]
     worker = connect_watching_worker(cluster, uid)
     cluster.cut_off.add(uid)
+    cluster.run_until(lambda: cluster.servers[uid].connectivity.why_cut_off)
 
     assert try_claim(worker).startswith("-CLUSTERDOWN not done")
     cluster.cut_off.clear()

@@ -89,7 +89,7 @@ def parse_member_list(reply: Any) -> MemberList:
     try:
         fields = json.loads(reply)
         # In the reply, "charter" means the members and the rules. "later_rules" has further rules,
-        # listed separately because older clients fail on a rule that they do not know.
+        # listed separately as release 0.14.0 expects them.
         return MemberList(
             uid=fields["uid"],
             cluster=fields["cluster"],

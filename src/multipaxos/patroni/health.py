@@ -72,7 +72,6 @@ def _check_fault_tolerance(
     for _ in range(PROBES):
         _fetch_members(store, probes_peers=True)
         stop_event.wait(PROBE_SECONDS)
-    # Without probes_peers, servers of older releases count any message from a peer as an answer.
     members = _fetch_members(store, probes_peers=True)
     return fault_tolerance_warning(
         members,

@@ -155,7 +155,7 @@ class MeetingStrangers(BaseReplicatedValue):
             return False
         if is_superseded(self.chain_id, self.instance, by=position):
             return False  # An operator has recovered this chain elsewhere.
-        # An older version does not name its voters.
+        # A reply names no voters if this server had no chain yet when it asked.
         peer_voters = position.voters or (envelope.sender, self.uid)
         are_both_voters = envelope.sender in peer_voters and self.uid in peer_voters
         # If a majority has started over, the unknown peer halts instead.

@@ -185,7 +185,7 @@ class ClusterSpace(NamedTuple):
 
     @classmethod
     def from_status(cls, status: Mapping[str, Any]) -> Self:
-        """Read a server's *status*. A server of release 0.8.0 reports only the quota."""
+        """Read a server's *status*."""
         replicated_settings = status.get("rules") or {}
         quota = replicated_settings.get("quota_mib", 0) * 2**20 or inf
         limit = min(quota, status.get("memory_for_state_bytes", inf))

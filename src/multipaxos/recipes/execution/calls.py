@@ -366,7 +366,7 @@ def is_outage(error: MultipaxosError) -> bool:
 
 
 def is_refusal(error: BaseException) -> bool:
-    """Return whether *error* means that nothing was done, as in an outdated or full cluster."""
+    """Return whether *error* means that nothing was done, as in a full cluster."""
     return isinstance(error, CommandError | RefusedError) and not is_outage(error)
 
 

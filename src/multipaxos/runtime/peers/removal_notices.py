@@ -44,7 +44,7 @@ class RemovalNotice(msgspec.Struct, frozen=True, kw_only=True):
     """The births of the members that may vote on link number ``link``."""
     lacks_majority: bool = False
     """
-    Whether the sender cannot reach a majority. Release 0.7.0 omits this field.
+    Whether the sender cannot reach a majority.
 
     Only ``multipaxos restore`` reads this, to find out whether the old cluster still decides.
     """

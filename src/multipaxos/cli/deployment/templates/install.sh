@@ -198,11 +198,10 @@ keep_origin() {
     mv $etc/.origin.new $etc/origin
 }
 
-# Start a Valkey with the new settings, beside the one that serves. Release 0.8.0 cannot do that.
+# Start a Valkey with the new settings, beside the one that serves.
 refuse_bad_settings() {
     [ $role = valkey ] && [ -n "$read_at_start" ] || return 0
     needs_program && python=$beside/bin/python || python=$venv/bin/python
-    $python -m multipaxos valkey --help | grep -q -e --check || return 0
     settings=$PWD/valkey.conf words=$(sed -n 's/^ExecStart=[^ ]* //p' $unit)
     said=$(set -f; cd $etc && $python -m multipaxos $words --valkey-config "$settings" --check 2>&1) ||
         fail "a keeper could not start here, so none was stopped. $(echo "$said" | sed "s|$PWD/||")"
