@@ -13,7 +13,6 @@ from tests.runtime.test_storage import STATE, Disk, save_of_links
 
 from multipaxos.chain.effects import Save
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage import LogStorage
 from multipaxos.runtime.storage.base import FileStorage
 from multipaxos.system.files import sync_file
 
@@ -67,19 +66,20 @@ def test_a_missing_only_copy_is_refused_until_all_files_are_gone(disk: Disk) -> 
     assert disk.reload(is_only_copy=True) is None
 
 
-@pytest.mark.parametrize("kind", STORAGE_CLASSES)
+@pytest.mark.parametrize("name", ["A.state", "A.sqlite3", "A.json"])
 @pytest.mark.parametrize("target", ["unmounted/state", None])
 def test_a_dangling_symlink_is_not_a_missing_state(
-    disk: Disk, kind: type[FileStorage], target: str | None
+    disk: Disk, name: str, target: str | None
 ) -> None:
     """The target's volume may be unmounted, or the symlink may be a loop."""
     disk.path.unlink()
-    disk.path.symlink_to(target or disk.path)
+    link = disk.path.with_name(name)
+    link.symlink_to(target or link)
 
-    with pytest.raises(StorageError, match=r"is not accessible|the state of A is in"):
-        disk.open(kind).load()
+    with pytest.raises(StorageError, match="is not accessible"):
+        disk.open().load()
 
-    assert disk.path.is_symlink()
+    assert link.is_symlink()
 
 
 def test_a_symlink_to_a_missing_directory_is_refused(disk: Disk, tmp_path: Path) -> None:
@@ -127,7 +127,7 @@ def test_the_state_of_an_earlier_incarnation_is_reported(disk: Disk, tmp_path: P
 def test_a_dropped_tail_is_reported_once(tmp_path: Path) -> None:
     """The zeros that a log preallocates do not count as dropped bytes."""
     warnings: list[str] = []
-    disk = Disk(LogStorage, tmp_path)
+    disk = Disk(tmp_path)
     running_storage(disk)
     disk.close()
     # Append a torn record of five bytes.
