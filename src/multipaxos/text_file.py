@@ -105,7 +105,7 @@ def _read_bytes(path: Path, size: int) -> bytes:
             return file.read(size)
     if sys.stdin is None:
         raise TextFileError("standard input is closed")
-    return bytes(sys.stdin.buffer.read(size))
+    return sys.stdin.buffer.read(size)
 
 
 def _decompress(content: bytes) -> bytes:
@@ -114,11 +114,11 @@ def _decompress(content: bytes) -> bytes:
         return content
     try:
         with _DECOMPRESSORS[magic](io.BytesIO(content)) as file:
-            content = file.read(DECOMPRESSED_BYTES_MAX + 1)
+            unpacked: bytes = file.read(DECOMPRESSED_BYTES_MAX + 1)
     except (EOFError, OSError, zlib.error, lzma.LZMAError) as error:
         raise TextFileError(f"it is compressed, and damaged or cut off: {error}") from error
-    _check_length(content, DECOMPRESSED_BYTES_MAX, advice=": unpack it first")
-    return content
+    _check_length(unpacked, DECOMPRESSED_BYTES_MAX, advice=": unpack it first")
+    return unpacked
 
 
 def _check_length(content: bytes, bytes_max: int | None, advice: str = "") -> None:

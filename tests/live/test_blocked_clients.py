@@ -14,7 +14,7 @@ import redis
 from harness.certificates import CertificateAuthority
 from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
 
-from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
+from multipaxos.front_end.port.hand_off import UNPIPELINED_BEFORE_HAND_OFF
 from multipaxos.instruments.cli.server_harness import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]

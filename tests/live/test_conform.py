@@ -17,7 +17,7 @@ from harness.virtual.clients import request
 from typing_extensions import override
 
 from multipaxos.client import Chosen, Client, connect
-from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
+from multipaxos.front_end.port.hand_off import UNPIPELINED_BEFORE_HAND_OFF
 from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.recipes import Election, Lock, Schedule, Semaphore
 from multipaxos.trace import check_trace, parse_line

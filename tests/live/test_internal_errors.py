@@ -19,7 +19,7 @@ from tests.live.test_proxy import NO_RETRY_OPTIONS, wait_for_log_event
 from tests.live.test_upgrade import RELEASE_0_6_COMMIT, program_at_commit
 
 from multipaxos.configuration.address import Address
-from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
+from multipaxos.front_end.port.hand_off import UNPIPELINED_BEFORE_HAND_OFF
 from multipaxos.instruments.cli.server_harness import loopback_servers, wait_until
 from multipaxos.machines.internal_errors import INTERNAL_ERROR_TEXT
 

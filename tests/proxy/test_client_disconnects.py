@@ -130,7 +130,7 @@ def worker_with_client(harness: ProxyHarness) -> Iterator[tuple[IoWorker, Client
         stack.callback(worker.close)
         client_socket, proxy_socket = map(stack.enter_context, socket.socketpair())
         client.connection.tcp.getHandle = lambda: proxy_socket
-        client.connection._hand_back_timer = harness.clock.callLater(60, lambda: None)  # noqa: SLF001
+        client.connection.hand_off.timer = harness.clock.callLater(60, lambda: None)
         worker.take_over(client.connection)
         yield worker, client, client_socket
 
@@ -164,7 +164,7 @@ def test_a_disconnect_is_noticed_behind_a_pipeline_longer_than_the_read_ahead(
     cluster: Cluster, harness: ProxyHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The EOF follows the client's data, so the proxy must keep reading to notice it."""
-    monkeypatch.setattr("multipaxos.front_end.port.connection.READ_AHEAD_BYTES", 100)
+    monkeypatch.setattr("multipaxos.front_end.port.read_throttle.READ_AHEAD_BYTES", 100)
     leaving = harness.connect()
     lose_all_servers(cluster, harness)
     for _ in range(2):

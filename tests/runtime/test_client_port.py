@@ -27,8 +27,8 @@ from multipaxos.chain.links import (
 from multipaxos.configuration.address import Address
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.proxy_protocol import Answer
-from multipaxos.front_end.port import connection as client_connection
-from multipaxos.front_end.port.connection import READ_AHEAD_BYTES
+from multipaxos.front_end.port import idle_timeout, read_throttle
+from multipaxos.front_end.port.read_throttle import READ_AHEAD_BYTES
 from multipaxos.front_end.requests.interface import must_split_pipeline
 from multipaxos.front_end.role import Role
 from multipaxos.machines.dictionary import Dictionary
@@ -272,7 +272,7 @@ def test_a_request_is_withdrawn_when_its_client_gives_up(ending: str) -> None:
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "v"))
     ((request_id, _),) = service.pending
-    service.clock.advance(client_connection.HALF_CLOSE_ABORT_SECONDS)
+    service.clock.advance(read_throttle.HALF_CLOSE_ABORT_SECONDS)
 
     if ending == "the stream":
         connection.readConnectionLost()
@@ -354,7 +354,7 @@ def test_a_call_whose_connection_ends_is_counted_once_as_unknown(ending: str) ->
         case "the server stops":
             service.port.close()
         case "it takes too long":
-            service.clock.advance(client_connection.ANSWER_SECONDS_MAX)
+            service.clock.advance(idle_timeout.ANSWER_SECONDS_MAX)
     counted_before = [kind for _, kind, _ in service.reported_to_metrics]
     connection.connectionLost()
     service.answer(CHOSEN_VALUE)
@@ -484,7 +484,7 @@ def test_an_idle_client_stays_connected_unless_it_has_unread_replies() -> None:
     connection, not_reading = service.connect()
     connection.pauseProducing()
 
-    service.clock.pump([client_connection.IDLE_SECONDS_MAX] * 3)
+    service.clock.pump([idle_timeout.IDLE_SECONDS_MAX] * 3)
 
     assert (idle.closed, not_reading.closed) == (None, "at once")
 
@@ -496,12 +496,12 @@ def test_an_unfinished_request_times_out() -> None:
     waiting_connection, waiting = service.connect()
     waiting_connection.dataReceived(request("GET"))
 
-    service.clock.advance(client_connection.IDLE_SECONDS_MAX)
+    service.clock.advance(idle_timeout.IDLE_SECONDS_MAX)
     assert idle.closed == "at once"
     assert waiting.closed is None
     # Further input does not extend the deadline for the answer.
     waiting_connection.dataReceived(request("PING"))
-    left_seconds = client_connection.ANSWER_SECONDS_MAX - client_connection.IDLE_SECONDS_MAX
+    left_seconds = idle_timeout.ANSWER_SECONDS_MAX - idle_timeout.IDLE_SECONDS_MAX
     service.clock.advance(left_seconds - 1)
     assert waiting.closed is None
     service.clock.advance(1)
@@ -512,13 +512,13 @@ def test_the_idle_timeout_restarts_after_an_answer() -> None:
     service = ManualServer()
     connection, transport = service.connect()
 
-    for waits_seconds in (client_connection.ANSWER_SECONDS_MAX - 1, 2):
-        service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
+    for waits_seconds in (idle_timeout.ANSWER_SECONDS_MAX - 1, 2):
+        service.clock.advance(idle_timeout.IDLE_SECONDS_MAX - 1)
         connection.dataReceived(request("GET"))
         service.clock.advance(waits_seconds)
         service.answer(CHOSEN_VALUE)
     connection.dataReceived(b"*1\r\n")
-    service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
+    service.clock.advance(idle_timeout.IDLE_SECONDS_MAX - 1)
     assert transport.is_open()
     service.clock.advance(1)
 
@@ -569,12 +569,12 @@ def test_any_request_resets_the_idle_timeout() -> None:
     connection, transport = service.connect()
 
     for _ in range(3):
-        service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
+        service.clock.advance(idle_timeout.IDLE_SECONDS_MAX - 1)
         connection.dataReceived(request("PING"))
     assert transport.is_open()
     # Only a request's first bytes reset the timeout, or a slow sender could stay forever.
     for part in (b"*1\r\n", b"$4\r\n"):
-        service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
+        service.clock.advance(idle_timeout.IDLE_SECONDS_MAX - 1)
         connection.dataReceived(part)
     assert transport.is_open()
     service.clock.advance(1)

@@ -10,7 +10,7 @@ from harness.virtual.manual_server import ManualServer
 
 from multipaxos.configuration.address import Address
 from multipaxos.front_end.port.channels import PATTERNS_MAX
-from multipaxos.front_end.port.connection import IDLE_SECONDS_MAX
+from multipaxos.front_end.port.idle_timeout import IDLE_SECONDS_MAX
 from multipaxos.front_end.role import Role
 from multipaxos.loop.time_slices import SLICE_SECONDS
 from multipaxos.machines.texts.patterns import matcher

@@ -18,7 +18,8 @@ from multipaxos.chain.links import Chosen
 from multipaxos.client.transport.backend import describe_error
 from multipaxos.client.transport.tls import ReloadingTlsConnector, load_ssl_context
 from multipaxos.configuration.tls_files import TlsFiles
-from multipaxos.front_end.port.connection import IDLE_SECONDS_MAX, READ_AHEAD_BYTES
+from multipaxos.front_end.port.idle_timeout import IDLE_SECONDS_MAX
+from multipaxos.front_end.port.read_throttle import READ_AHEAD_BYTES
 from multipaxos.runtime.monitoring.http_port import TLS_REQUIRED_RESPONSE, HttpPort
 from multipaxos.runtime.tls.certificate import CHECK_SECONDS, ServerCertificate
 from multipaxos.runtime.tls.connections import HANDSHAKE_SECONDS_MAX, TlsConnections

@@ -13,7 +13,7 @@ from harness.virtual.request_paths import SimulatedStore
 
 from multipaxos.chain.links import updates_in
 from multipaxos.cli import main
-from multipaxos.front_end.port.connection import ANSWER_SECONDS_MAX
+from multipaxos.front_end.port.idle_timeout import ANSWER_SECONDS_MAX
 from multipaxos.runtime.serving import waiters
 from multipaxos.runtime.serving.waiters import POPS_IN_FLIGHT_MAX
 
@@ -594,7 +594,7 @@ def test_the_idle_timeout_restarts_when_a_wait_ends(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a client would be closed as idle after a long wait, and lose its element."""
-    monkeypatch.setattr("multipaxos.front_end.port.connection.IDLE_SECONDS_MAX", 1)
+    monkeypatch.setattr("multipaxos.front_end.port.idle_timeout.IDLE_SECONDS_MAX", 1)
     waiter = cluster.connect()
     element = "x" * 2**20
     waiter.send(["BLPOP", "q", 0])

@@ -108,7 +108,7 @@ class _ObservedClient:
 
     @property
     def is_idle(self) -> bool:
-        return self.connection._can_serve_next or self.is_blocked or not self.transport.is_open()  # noqa: SLF001
+        return self.connection.can_serve_next or self.is_blocked or not self.transport.is_open()
 
     def send(self, content: bytes) -> None:
         if self.transport.is_open():

@@ -123,7 +123,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "Client connections: <front_end.port.context.CONNECTIONS_MAX>, if the limit on open "
             "files allows that many. A connection is closed if the client takes more than "
-            "<front_end.port.connection.IDLE_SECONDS_MAX> s to log in, to finish sending a "
+            "<front_end.port.idle_timeout.IDLE_SECONDS_MAX> s to log in, to finish sending a "
             "request, or to read a reply."
         ),
         (
@@ -165,7 +165,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         "Concurrent backups per server: <runtime.serving.backups.BACKUPS_MAX>.",
         (
             "The time that a request waits for a majority of the servers: "
-            "<front_end.port.connection.ANSWER_SECONDS_MAX> s."
+            "<front_end.port.idle_timeout.ANSWER_SECONDS_MAX> s."
         ),
         (
             "The large requests that a server keeps queued after their clients have given up: "

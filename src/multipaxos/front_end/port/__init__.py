@@ -7,7 +7,8 @@ then gives it back.
 
 Read the modules in this order:
 
-- ``connection`` decides when to serve a client's next request.
+- ``connection`` decides when to serve a client's next request. Its parts are ``idle_timeout``,
+  ``read_throttle``, ``client_memory`` and ``hand_off``.
 - ``dispatch`` serves the request.
 - ``submitter`` submits the request to the cluster.
 - ``port`` owns all connections.

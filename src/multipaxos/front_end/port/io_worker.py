@@ -27,8 +27,9 @@ from multipaxos.front_end.commands.script_commands import fast_path_evalsha
 from multipaxos.front_end.commands.slow_log import SLOW_SECONDS, slow_log_arguments
 from multipaxos.front_end.logins import Login
 from multipaxos.front_end.port.audit_log import ADMIN_COMMANDS
-from multipaxos.front_end.port.connection import HALF_CLOSE_ABORT_SECONDS, ClientConnection
+from multipaxos.front_end.port.connection import ClientConnection
 from multipaxos.front_end.port.context import PortContext
+from multipaxos.front_end.port.read_throttle import HALF_CLOSE_ABORT_SECONDS
 from multipaxos.front_end.port.script_submission import build_pending_script, script_error_reply
 from multipaxos.front_end.port.submitter import SCRIPT_METRICS_COMMAND
 from multipaxos.front_end.requests.coalescing import CommandCoalescer, split_results

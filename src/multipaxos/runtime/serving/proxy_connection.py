@@ -139,7 +139,7 @@ class ProxyConnection:
         self._port = port
         self._input = request_input
         self._output = connection.output
-        self._count_memory = connection.update_memory_usage
+        self._count_memory = connection.memory.update
         """
         Updates the count of the memory that this connection holds. It is called whenever an answer
         cannot be sent at once.

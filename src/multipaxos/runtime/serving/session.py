@@ -275,5 +275,5 @@ class ServerSession(BackEndSession):
     def _write_push(self, push: resp.Reply) -> None:
         # A client that receives a stream of changes sends no requests. Count each push as activity,
         # so that the connection does not look idle.
-        self._connection.reset_idle_timeout()
+        self._connection.idle_timeout.reset()
         self._connection.output.send(push)

@@ -69,9 +69,9 @@ THRESHOLDS: Mapping[str, tuple[float, ...]] = {
     "front_end.port.memory_budget.CLIENT_MEMORY_ALLOWANCE_BYTES": (10,),
     "front_end.port.memory_budget.SHARED_CHARACTERS_MIN": (10,),
     "front_end.port.channels.TIME_SLICE_NS": (0,),
-    "front_end.port.connection.UNPIPELINED_BEFORE_HAND_OFF": (1, 1, 2),
-    "front_end.port.connection.HAND_OFF_SECONDS": (0.05, 0.5),
-    "front_end.port.connection.HALF_CLOSE_ABORT_SECONDS": (0.001,),
+    "front_end.port.hand_off.UNPIPELINED_BEFORE_HAND_OFF": (1, 1, 2),
+    "front_end.port.hand_off.HAND_OFF_SECONDS": (0.05, 0.5),
+    "front_end.port.read_throttle.HALF_CLOSE_ABORT_SECONDS": (0.001,),
     "front_end.port.pubsub_delivery.BATCH_MESSAGES_MAX": (1, 2),
     "front_end.port.pubsub_delivery.BATCH_CHARACTERS_MAX": (10,),
     "runtime.serving.subscriber_counts.SUBSCRIPTIONS_MAX": (1,),
@@ -147,7 +147,7 @@ LIMITS: tuple[Limit, ...] = (
     ),
     Limit({}, errors=("too large", "too long", "maximum"), value_bytes_max=1500),
     Limit(
-        {"front_end.port.connection.IDLE_SECONDS_MAX": (1,)},
+        {"front_end.port.idle_timeout.IDLE_SECONDS_MAX": (1,)},
         drops_connections=True,
     ),
 )
