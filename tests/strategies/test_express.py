@@ -65,7 +65,7 @@ def copy_without_fast_path(replica: BaseReplicatedValue) -> BaseReplicatedValue:
     server: type = type(replica)
     reference = object.__new__(class_without_express(server))
     # Clear the cached result, so that the reference applies links itself.
-    vars(reference).update(copy_attributes(replica), _precomputed=(None, None, None))
+    vars(reference).update(copy_attributes(replica), _precomputed=None)
     # Remove the checker's instrumentation, which tracks only the original's current link.
     plain_paxos_class = reference.roles
     reference.paxos.__class__ = plain_paxos_class

@@ -78,8 +78,7 @@ def test_the_checker_notices_a_precomputed_effect_that_is_used_for_another_link(
     effect_of = Express._effect_of  # noqa: SLF001
 
     def effect_of_wrong_link(self: Any, link: Link) -> LinkEffect:
-        _paxos, precomputed_link, _effect = self._precomputed
-        return effect_of(self, precomputed_link or link)
+        return effect_of(self, self._precomputed.link if self._precomputed else link)
 
     monkeypatch.setattr(Express, "_effect_of", effect_of_wrong_link)
 

@@ -19,7 +19,7 @@ Reading order:
 6. ``readiness``: the check behind ``multipaxos ready``, a startup probe for rolling deployments.
 7. For ``redis_url``, which returns an address for plain Redis clients, ``proxy_supervisor`` keeps
    our Redis proxy running in a second background process, ``proxy``. ``databases`` has a thread for
-   each database in use. Over a ``proxy_connection``, the thread does a cache's ``eviction``, or
-   keeps the ``claims`` that protect other data from eviction.
+   each database in use. Over a ``proxy_connection``, a cache's ``eviction_thread`` does the
+   ``eviction``, and any other thread keeps the ``claims`` that protect data from eviction.
 8. ``isolated_cluster``: the private cluster of a test run. ``ports`` chooses its ports.
 """

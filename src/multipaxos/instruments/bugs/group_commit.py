@@ -1,8 +1,15 @@
 """
 Deliberate bugs in group commit: servers send too soon, or save to disk too late.
 
-Here, a life is one run of a server's process.
+Group commit (:mod:`multipaxos.speed.group_commit`) makes two exceptions to "save, then send". The
+save of a decision may wait, and the master's Accept may *overtake* its save, which means that it is
+sent first. Each bug here stretches an exception too far, or forgets that it exists.
+
+The arguments of ``@bug`` only tell the simulator and the explorer how to find the bug quickly. See
+:class:`~multipaxos.instruments.bugs.bug.Bug`.
 """
+
+from functools import partial
 
 from typing_extensions import override
 
@@ -21,15 +28,30 @@ from multipaxos.instruments.invariants.names import (
 )
 from multipaxos.speed.hooks import SpeedHooks
 
+_CRASHES_UNDER_LOAD = {
+    "faults": "cruel",  # The highest fault level.
+    "founded": True,  # The cluster is already bootstrapped.
+    "rate": 15.0,  # Client requests per second.
+    "seconds": 8.0,
+}
+_unsaved_vote_bug = partial(
+    bug,
+    breaks=(RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT),
+    master=True,
+    # An elected master crashes during one write, and no timer needs to fire.
+    bounds={"writes": 1, "crashes": 1, "firings": 0, "elected": 1},
+)
+"""Declares a bug that counts a vote of the master before that vote is on its disk."""
+
 
 @durability_bug("vote-saved-later")
 class SavesVotesWithTheirLink(SpeedHooks):
     """
     Saves a link once: when it is decided.
 
-    Mistake: the save of a decision may wait, so the server lets the save of its votes wait too, and
-    saves once for each link. But a decision can be relearned from others, and a server's own
-    promise cannot.
+    Mistake: the save of a decision may wait, so the server lets the save of its votes wait too. But
+    after a crash, other servers can tell it the decision again. Nobody can tell it what it has
+    promised or accepted.
 
     Rule: an acceptor records its response in stable storage before it sends the response (Paxos
     Made Simple, 2.5).
@@ -39,8 +61,8 @@ class SavesVotesWithTheirLink(SpeedHooks):
 
     @override
     def save_may_wait(self, saved: DurableState, state: DurableState) -> bool:
-        # Put off every save, even of a vote, while the server is at the link that it last saved.
-        return state.instance == saved.instance or super().save_may_wait(saved, state)
+        is_at_same_link = state.instance == saved.instance  # So the change may be a vote.
+        return is_at_same_link or super().save_may_wait(saved, state)
 
 
 @durability_bug("prepare-before-save")
@@ -48,9 +70,9 @@ class PreparesBeforeSaving(SpeedHooks):
     """
     Asks for promises before it saves its own.
 
-    Mistake: an Accept need not wait for its proposer's save, so neither does a Prepare. But an
-    Accept's number was saved earlier, while a Prepare's is promised in the same event. After a
-    crash the server reuses its numbers, and proposes two values under one number.
+    Mistake: an Accept may be sent before its proposer's save, so the server sends a Prepare early
+    too. But the number in an Accept is already on the disk, and the number in a Prepare is new.
+    After a crash the server uses that number again, and proposes two values under it.
 
     Rule: each proposer remembers in stable storage the highest-numbered proposal that it has tried
     to issue (Paxos Made Simple, 2.5).
@@ -63,30 +85,19 @@ class PreparesBeforeSaving(SpeedHooks):
         return isinstance(message, Prepare) or super().may_overtake_save(message)
 
 
-@bug(
+@_unsaved_vote_bug(
     "vote-left-behind",
-    breaks=(RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT),
-    master=True,  # The servers elect a master.
-    plan={
-        "variety": 18,  # The seed of a random configuration, as in swarm testing.
-        "faults": "cruel",  # The highest fault level.
-        "founded": True,  # The cluster is already bootstrapped.
-        "rate": 15.0,  # Client requests per second.
-        "seconds": 8.0,
-    },
-    # "firings" counts timer expirations, and "elected" starts with a master in place.
-    bounds={"writes": 1, "crashes": 1, "firings": 0, "elected": 1},
-    # The model checker omits this optimization (a distinguished learner), which would hide the bug.
-    unexplored=("brevity",),
+    plan={"variety": 18, **_CRASHES_UNDER_LOAD},  # "variety" seeds a random configuration.
+    unexplored=("brevity",),  # This optimization, a distinguished learner, would hide the bug.
     shortest={RESOLVED_MEANS_CHOSEN: (4, 452)},
 )
 class OvertakesTheDecidingVote(SpeedHooks):
     """
     Sends the results of a vote before saving it.
 
-    Mistake: an Accept or an answer may precede some saves, so it precedes all. If this server's own
-    vote in the same event completes the quorum, the link is not decided yet: a crash loses that
-    vote, and another value may be chosen.
+    Mistake: Accepts and answers may be sent before some saves, so the server sends them before
+    every save. But the save may hold its own vote, and the quorum may need that vote. Then the link
+    is not decided yet: a crash loses the vote, and another value may be chosen.
 
     Rule: a value is chosen when a majority has accepted it (Paxos Made Simple, 2.1), and an
     acceptance counts only if it survives a crash (2.5).
@@ -105,21 +116,16 @@ class OvertakesTheDecidingVote(SpeedHooks):
         return True
 
 
-@bug(
-    "accept-as-vote",
-    breaks=(RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT),
-    master=True,
-    plan={"faults": "cruel", "founded": True, "rate": 15.0, "seconds": 8.0},
-    bounds={"writes": 1, "crashes": 1, "firings": 0, "elected": 1},
-    shortest={RESOLVED_MEANS_CHOSEN: (3, 209)},
+@_unsaved_vote_bug(
+    "accept-as-vote", plan=_CRASHES_UNDER_LOAD, shortest={RESOLVED_MEANS_CHOSEN: (3, 209)}
 )
 class CountsTheMastersAccept(BaseReplicatedValue):
     """
     Counts the master's Accept as its vote.
 
-    Mistake: a master accepts what it proposes, so a follower adds its own vote and has two. But the
-    Accept leaves before the master's save. If the master crashes then, only one disk has the link,
-    and another value may be chosen after the follower has answered its client.
+    Mistake: a master accepts what it proposes, so a follower counts the master's vote beside its
+    own. But the Accept is sent before the master's save. If the master crashes then, only one disk
+    has the link, and another value may be chosen after the follower has answered its client.
 
     Rule: a learner counts acceptances (Paxos Made Simple, 2.3), and an acceptor sends one only
     after it has saved it (2.5).
@@ -130,10 +136,11 @@ class CountsTheMastersAccept(BaseReplicatedValue):
     @override
     def receive_accept(self, message: Accept) -> None:
         super().receive_accept(message)
-        number = message.proposal_id
-        if number.number == MASTERS_NUMBER and number.uid != self.uid and updates_in(message.value):
-            # Make up an Accepted from the master, and handle it as if it had arrived.
-            self.take_later(Accepted(acceptor=number.uid, proposal_id=number, value=message.value))
+        proposal_id, link = message.proposal_id, message.value
+        is_from_master = proposal_id.number == MASTERS_NUMBER and proposal_id.uid != self.uid
+        if is_from_master and updates_in(link):
+            made_up_vote = Accepted(acceptor=proposal_id.uid, proposal_id=proposal_id, value=link)
+            self.take_later(made_up_vote)
 
 
 @bug(
@@ -147,13 +154,13 @@ class UsesNumberOneOfAnEarlierLife(BaseReplicatedValue):
     """
     Uses number 1 where its disk has no promise.
 
-    Mistake: the server assumes that number 1 is unused because its acceptor has promised nothing.
-    That held while an Accept waited for its proposer's save. Now an earlier life may have sent one
-    and crashed before saving, so number 1 stands for two values.
+    Mistake: a master skips the Prepare by proposing under the reserved number 1. After a restart,
+    the server assumes that this number is unused, because its disk has no promise. But it may have
+    sent an Accept and crashed before the save. Then number 1 stands for two values.
 
     Rule: a proposal is a number and one value (Paxos Made Simple, 2.2), also across a crash of its
-    proposer (2.5). Number 1 requires a bid from the current life: any request of an earlier life
-    was sent before that bid was chosen.
+    proposer (2.5). So a restarted master must win an election again before it uses number 1.
+    Whatever it sent before the crash belongs to the links up to that election.
 
     Met: where a leader's term outlives its process, and its log is written in the background.
     """
@@ -161,7 +168,8 @@ class UsesNumberOneOfAnEarlierLife(BaseReplicatedValue):
     @override
     def start_round(self) -> None:
         """Use number 1 as master, without super()'s check for an election since the restart."""
-        if self.master == self.uid and self.paxos.state.promised_id == LOWEST:
+        has_promised = self.paxos.state.promised_id != LOWEST
+        if self.master == self.uid and not has_promised:
             number_one = ProposalID(MASTERS_NUMBER, self.uid)
             self.send_accept(self.paxos.skip_prepare(number_one, self.paxos.wish))
         else:
@@ -180,9 +188,9 @@ class TakesItsValueForDecided(BaseReplicatedValue):
     """
     Assumes that what it accepted was decided.
 
-    Mistake: a message for the next link gives the number that decided this one, but not the value,
-    since all were asked to accept it. The server has accepted something here, and does not check
-    that it was under that number.
+    Mistake: a message about the next link names the proposal number that decided the current link,
+    and leaves out the value. The server takes the value that it has accepted, without checking that
+    it accepted the value under that number.
 
     Rule: what is chosen is a proposal: a number with its value (Paxos Made Simple, 2.3). A server
     that did not accept that number must ask for its value.
@@ -195,7 +203,9 @@ class TakesItsValueForDecided(BaseReplicatedValue):
     def take_hint(self, envelope: Envelope) -> None:
         """Take the accepted value as decided, ignoring the number piggybacked on *envelope*."""
         acceptor = self.paxos.state
-        if envelope.instance == self.instance + 1 and acceptor.accepted_id > LOWEST:
+        is_about_next_link = envelope.instance == self.instance + 1
+        has_accepted = acceptor.accepted_id > LOWEST
+        if is_about_next_link and has_accepted:
             resolution = Resolution(
                 proposal_id=acceptor.accepted_id,
                 value=acceptor.accepted_value,

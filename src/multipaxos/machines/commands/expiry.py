@@ -20,13 +20,14 @@ from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.json_values import fingerprint
 from multipaxos.machines.keyspace.cost import KEY_COST, cost_to_copy
 from multipaxos.machines.keyspace.entries import (
-    ATTACHED,
     MILLISECOND,
     SECOND,
     TTL_MICROSECONDS_MAX,
     TTL_NO_EXPIRY,
     TTL_NO_KEY,
     TimeToLive,
+    attached_to,
+    has_own_time,
 )
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.packed_text import unpack
@@ -136,11 +137,11 @@ def _attach(keyspace: Keyspace, key: str, lease_key: str, value: str) -> Result:
     """
     if (
         key == lease_key
-        or keyspace.expiry(lease_key)[:1] in ((), (ATTACHED,))
+        or not has_own_time(keyspace.expiry(lease_key))
         or not keyspace.has_value(key, value)
     ):
         return 0
-    keyspace.expire(key, (ATTACHED, lease_key))
+    keyspace.expire(key, attached_to(lease_key))
     return 1
 
 

@@ -23,10 +23,10 @@ from multipaxos.machines.keyspace import lock_records
 from multipaxos.machines.keyspace.cost import ESCAPE_COST, PATTERN_MATCH_COST, cost_to_copy
 from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, StorageEncoding
 from multipaxos.machines.keyspace.entries import (
-    ATTACHED,
     Entries,
     Expiry,
     TimeToLive,
+    has_own_time,
     value_at_time,
 )
 from multipaxos.machines.keyspace.keyspace import Keyspace
@@ -253,7 +253,7 @@ def _hand_off(keyspace: Keyspace, key: str, queue_key: str, entry_key: str) -> b
     lease_expiry = keyspace.expiry(first_entry_key)[:1]
     if (
         HANDOFF_SEPARATOR in first
-        and lease_expiry not in ((), (ATTACHED,))  # ATTACHED: it expires with another key.
+        and has_own_time(lease_expiry)
         and not _has_token_counter(keyspace, key)
     ):
         next_lock_value = _read_queue_entry(keyspace, queue_key, first).removeprefix(WAITING_PREFIX)

@@ -1,12 +1,22 @@
 """
-How a key's value is stored: as a plain string, or in a tuple together with its expiry.
+How a key's value is stored: by itself, or in a tuple with its expiry and its stamp.
 
-Times are in microseconds, but are not Unix times: they come from a clock that all servers share
-through the replicated log. Instead of having an expiry time, a key can be attached to a lease key,
-as in etcd. The attached key then expires when its lease key does.
+Entries are in users' state files and backups, so these shapes can never change::
 
-Commands treat an expiry as an opaque value. Only the Keyspace class and the server's own code look
-inside an entry.
+    None                            the key is missing
+    value                           it never expires
+    (value, time)                   it expires at that time
+    (value, time, unix_ms)          the same, if the client gave the absolute time unix_ms
+    (value, ATTACHED, lease_key)    it expires when that other key does, as in etcd
+    (value, ..., (stamp,))          any of the three tuples above, with a stamp
+    (value, ATTACHED, (stamp,))     it has a stamp, and never expires
+
+So every tuple has the value first, and second a time at which the value is gone. Hot paths read
+those two directly. Other code uses the functions here.
+
+An *expiry* is what stands between the value and the stamp. A *stamp* is a random version id that
+lasts until the key is next written. Times are in microseconds, but are not Unix times: they come
+from a clock that all servers share through the replicated log.
 """
 
 from collections.abc import Callable
@@ -23,9 +33,9 @@ TTL_MICROSECONDS_MAX = INTEGER_MAX // 4
 """The maximum time to live in microseconds, about 73,000 years."""
 ATTACHED = INTEGER_MAX
 """
-The placeholder for the expiry time of a key that is attached to a lease key.
+A time that the clock never reaches, for a tuple whose key has no expiry time of its own.
 
-The clock never reaches this time. Servers remove the attached key once the lease key is gone.
+Servers remove an attached key once its lease key is gone.
 """
 TTL_NO_KEY = -2
 """The time to live that TTL reports for a missing key."""
@@ -33,22 +43,9 @@ TTL_NO_EXPIRY = -1
 """The time to live that TTL reports for a key without an expiry."""
 
 Expiry: TypeAlias = tuple[()] | tuple[int] | tuple[int, int | str]
-"""
-A key's expiry: the empty tuple for never, or else a tuple that begins with the expiry time.
-
-If a client gave an absolute time, the second item is that time in Unix milliseconds. If the first
-item is :data:`ATTACHED`, the second item is the name of the lease key.
-"""
+"""``()`` for never, ``(time,)``, ``(time, unix_ms)`` or ``(ATTACHED, lease_key)``."""
 Entry: TypeAlias = StoredText | tuple[Any, ...] | None
-"""
-What is stored for a key: ``text``, or ``(text, *expiry)`` if the key has an :data:`Expiry`.
-
-None stands for a missing key.
-
-A key may also have a *stamp*, a random version id that lasts until the key is next written. Its
-entry is then ``(text, *expiry, (stamp,))``. If a key has a stamp but never expires, its entry is
-``(text, ATTACHED, (stamp,))``, where :data:`ATTACHED` serves as a time that is never reached.
-"""
+"""What is stored for a key, in one of the shapes above."""
 Entries: TypeAlias = Map[str, Any]
 """The :data:`Entry` of each key."""
 
@@ -73,6 +70,19 @@ def as_entries(state: Any) -> Entries:
     return Map() if state is None else Map({"": state})
 
 
+# ------------------------------------------------------------------------------------------ entries
+
+
+def make_entry(value: StoredText | None, expiry: Expiry) -> Entry:
+    """Return the entry for *value* and *expiry*, without a stamp."""
+    return (value, *expiry) if expiry else value
+
+
+def make_stamped_entry(value: StoredText | None, expiry: Expiry, stamp: str) -> Entry:
+    """Return the entry for *value*, *expiry* and *stamp*."""
+    return (value, *(expiry or (ATTACHED,)), (stamp,))
+
+
 def value_at_time(time: int, entry: Entry) -> StoredText | None:
     """Return the value of *entry* at *time*, which may be packed; None if it has expired."""
     if isinstance(entry, tuple):
@@ -81,25 +91,26 @@ def value_at_time(time: int, entry: Entry) -> StoredText | None:
 
 
 def expiry_of(entry: Entry) -> Expiry:
-    """Return the expiry of *entry*."""
+    """Return the expiry of *entry*, even if it has passed."""
     if type(entry) is not tuple:
         return ()
-    expiry = entry[1:-1] if type(entry[-1]) is tuple else entry[1:]
+    has_stamp = type(entry[-1]) is tuple
+    expiry = entry[1:-1] if has_stamp else entry[1:]
     return () if expiry == (ATTACHED,) else expiry
 
 
-def is_held_lock(entry: object) -> bool:
-    """Return whether *entry* looks like a lock (or similar) that is held via our client library."""
-    text = entry[0] if type(entry) is tuple and entry else None
-    return type(text) is str and text.startswith(HELD_PREFIX)
-
-
 def stamp_of(entry: Entry) -> str | None:
-    """Return the stamp (the version id) of *entry*, if it has one."""
+    """Return the stamp of *entry*, if it has one."""
     if isinstance(entry, tuple) and isinstance(entry[-1], tuple):
         stamp: str = entry[-1][0]
         return stamp
     return None
+
+
+def is_held_lock(entry: object) -> bool:
+    """Return whether *entry* looks like a lock (or similar) that is held via our client library."""
+    value = entry[0] if type(entry) is tuple and entry else None
+    return type(value) is str and value.startswith(HELD_PREFIX)
 
 
 def expiry_time_or_lease_key(get_entry: Callable[[str], Entry], entry: Entry) -> int | str | None:
@@ -116,3 +127,16 @@ def expiry_time_or_lease_key(get_entry: Callable[[str], Entry], entry: Entry) ->
             return expires_at
         case _:
             return None
+
+
+# ----------------------------------------------------------------------------------------- expiries
+
+
+def attached_to(lease_key: str) -> Expiry:
+    """Return the expiry of a key that expires when *lease_key* does."""
+    return ATTACHED, lease_key
+
+
+def has_own_time(expiry: Expiry) -> bool:
+    """Return whether *expiry* is a time, and neither "never" nor an attachment to another key."""
+    return expiry[:1] not in ((), (ATTACHED,))

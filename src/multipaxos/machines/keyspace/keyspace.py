@@ -3,9 +3,9 @@ The keyspace: the interface through which commands read and change the state.
 
 Every key holds a ``str``. For a Redis string, that is the value, encoded in base64 if it is binary
 (:mod:`multipaxos.machines.texts`). For a collection, it is a short header that refers to the pages
-that hold the elements (:mod:`.pages`). A key's entry is that ``str``, or a tuple that begins with
-the ``str`` and its expiry time: ATTACHED if the key expires with another key. In a server's state,
-the ``str`` may be packed (:mod:`multipaxos.machines.packed_text`).
+that hold the elements (:mod:`.pages`). A key's entry holds that ``str`` and its expiry
+(:mod:`.entries`). In a server's state, the ``str`` may be packed
+(:mod:`multipaxos.machines.packed_text`).
 """
 
 from collections.abc import Callable, Iterable
@@ -31,6 +31,8 @@ from multipaxos.machines.keyspace.entries import (
     as_entries,
     expiry_of,
     expiry_time_or_lease_key,
+    make_entry,
+    make_stamped_entry,
     stamp_of,
     value_at_time,
 )
@@ -314,7 +316,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         ):
             self._check_size(value)
         self.touch(key)
-        self._store(key, (value, *expiry) if expiry else value)
+        self._store(key, (value, *expiry) if expiry else value)  # make_entry, without the call.
 
     def write(self, key: str, data: bytes, *, added: int, size_max: int | None = None) -> None:
         """
@@ -341,7 +343,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
             self._last_measured = value, size
         expiry = self.expiry(key)
         self.touch(key)
-        self._store(key, (value, *expiry) if expiry else value)
+        self._store(key, make_entry(value, expiry))
 
     def put_header(self, key: str, header: str | None, expiry: Expiry) -> None:
         """
@@ -363,14 +365,12 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         """Give the existing *key* this *expiry*, and keep its value."""
         value = self.raw_value(key)
         self.touch(key)
-        self._store(key, (value, *expiry) if expiry else value)
+        self._store(key, make_entry(value, expiry))
 
     def put_stamp(self, key: str, stamp: str) -> None:
         """Give the existing *key* a *stamp*: a version id that lasts until the key is written."""
         self.touch(key)
-        value = self.raw_value(key)
-        expiry = self.expiry(key) or (ATTACHED,)  # ATTACHED alone is a time that is never reached.
-        self._store(key, (value, *expiry, (stamp,)))
+        self._store(key, make_stamped_entry(self.raw_value(key), self.expiry(key), stamp))
 
     def delete(self, key: str) -> bool:
         """Delete *key*; return whether it existed."""
@@ -388,7 +388,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
             self.put(new_key, text, expiry)
         else:
             self.touch(new_key)
-            self._store(new_key, (text, *expiry) if expiry else text)
+            self._store(new_key, make_entry(text, expiry))
 
     def copy(self, key: str, new_key: str, database: int | None, *, replaces: bool) -> bool:
         """
@@ -424,7 +424,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
                 self.put(new_key, text, expiry)
             else:
                 self.touch(new_key)
-                self._store(new_key, (text, *expiry) if expiry else text)
+                self._store(new_key, make_entry(text, expiry))
         except CommandFailedError:
             # The undo log does not record which database a write went to. So undo now, while the
             # target database is still selected.

@@ -25,11 +25,10 @@ class SlowServer(BaseReplicatedValue):
     def finish_applying(self) -> None:
         """Finish applying a link. If it is not yet known to be chosen, it will be slow again."""
         assert self._applying is not None, "only work that has begun can end"
-        _, link, started_at = self._applying
         previously_cached_effect = self._precomputed
         # Cloning the server gave _applying a separate copy of the Paxos instance. Undo that.
-        self._applying = self.paxos, link, started_at
-        compute_state_and_results = self._lazy_effect_of(link)
+        self._applying = self._applying._replace(paxos=self.paxos)
+        compute_state_and_results = self._lazy_effect_of(self._applying.link)
         self.link_applied(compute_state_and_results)
         self._precomputed = previously_cached_effect
 
