@@ -180,6 +180,16 @@ def test_a_pipe_has_no_prompt(dictionary: LoopbackCluster) -> None:
     assert result.exit_code == 0
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_commands_are_read_as_notepad_and_powershell_save_them(
+    dictionary: LoopbackCluster, encoding: str
+) -> None:
+    result = run(dictionary, "set k größer\r\nget k\r\n".encode(encoding))
+
+    assert (result.exit_code, result.stderr) == (0, "")
+    assert "größer" in result.stdout
+
+
 def test_a_failure_names_its_line_and_later_lines_still_run(dictionary: LoopbackCluster) -> None:
     lines = b"cas k a b\nfly\nset k 'v\nincr\nhelp fly\nstatus now\nget k \xff\nset k v\n"
 

@@ -152,7 +152,7 @@ def test_the_client_needs_only_what_it_declares(
 
     output = run(sys.executable, "-I", "-S", "-c", program, *multipaxos_store.addresses)
 
-    assert len(dependencies) == 6
+    assert len(dependencies) == 7
     assert multipaxos_store.get("holder") == "the wheel"
     assert output == "ReplicatedValue is not in multipaxos-client: install multipaxos"
 

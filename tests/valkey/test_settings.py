@@ -62,6 +62,13 @@ def test_bad_file_is_refused(
         read_settings(tmp_path / "valkey.conf")
 
 
+def test_a_file_that_is_not_utf8_is_refused_by_name(tmp_path: Path) -> None:
+    (tmp_path / "valkey.conf").write_text("\nrequirepass sésame\n", "cp1252")
+
+    with pytest.raises(ConfigError, match=r"valkey\.conf is not a text file: line 2: .* UTF-8"):
+        read_settings(tmp_path / "valkey.conf")
+
+
 def test_path_is_quoted_so_that_it_cannot_inject_a_directive() -> None:
     text = read_settings(None).text(socket=Path('/a"\nport 1'), password="secret")
 
