@@ -13,6 +13,7 @@ from importlinter.contracts.acyclic_siblings import AcyclicSiblingsContract
 from importlinter.contracts.forbidden import ForbiddenContract
 from importlinter.contracts.independence import IndependenceContract
 from importlinter.contracts.layers import LayersContract
+from importlinter.contracts.protected import ProtectedContract
 
 PYPROJECT = Path(__file__).parents[1] / "pyproject.toml"
 SETTINGS = tomllib.loads(PYPROJECT.read_text(encoding="utf-8"))["tool"]["importlinter"]
@@ -22,6 +23,7 @@ CONTRACT_CLASSES: dict[str, Any] = {
     "forbidden": ForbiddenContract,
     "independence": IndependenceContract,
     "layers": LayersContract,
+    "protected": ProtectedContract,
 }
 # Each row has a contract's id, an importing module, and a module that it must not import.
 FORBIDDEN_IMPORTS = [
@@ -43,6 +45,7 @@ FORBIDDEN_IMPORTS = [
     ("django-stands-on-joining", "multipaxos.django.overview", "multipaxos.cli.status"),
     ("machine-layers", "multipaxos.machines.keyspace.cost", "multipaxos.machines.commands.sets"),
     ("instrument-layers", "multipaxos.instruments.bench", "multipaxos.instruments.lab"),
+    ("versions", "multipaxos.runtime.node.node", "multipaxos.machines.versions.conversions"),
     ("pure", "multipaxos.chain.ledger", "time"),
     ("simulated", "multipaxos.instruments.simulation", "multipaxos.runtime.codec"),
     ("strategies", "multipaxos.strategies.master", "multipaxos.strategies.sync"),

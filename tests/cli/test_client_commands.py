@@ -310,7 +310,9 @@ def test_a_refused_write_is_reported_as_not_applied(
     register: LoopbackCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for server in register.by_uid.values():
-        server.scripted_replies.append(resp.error("REFUSED busy: 7 updates are already waiting"))
+        server.scripted_replies.append(
+            resp.error("REFUSED:BUSY busy: 7 updates are already waiting")
+        )
     # Make the backoff longer than the timeout, so that the client does not retry.
     for name in ("BACKOFF_SECONDS", "REST_SECONDS_MAX"):
         monkeypatch.setattr(f"multipaxos.client.servers.{name}", 1000.0)

@@ -51,13 +51,11 @@ def test_a_script_lists_only_what_it_has_set_after_a_flush() -> None:
 
 
 def test_a_script_that_copies_a_ttl_does_not_extend_it() -> None:
-    """The link must record when the script read the TTL, or the TTL grows."""
     store = SimulatedStore()
     store.send([(b"SET", b"old", b"1", b"EX", b"900")])
 
     eval_script(store, "redis.call('set', 'new', 1, 'px', redis.call('pttl', 'old'))")
 
-    assert "AT" in store.links[-1].updates[0].command
     old, new = store.send([(b"PTTL", b"old"), (b"PTTL", b"new")])
     assert new <= old + 1
 

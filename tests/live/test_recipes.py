@@ -45,7 +45,9 @@ from multipaxos import connect
 from multipaxos.recipes import *
 from multipaxos.recipes import wishes  # Only that library has this module.
 store = connect(sys.argv[2], timeout_seconds=60)
-lock, election, queue = Lock(store, key="job"), Election(store, key="leader"), Queue(store, key="q")
+session = Session(store, lease_seconds=3600)
+lock = Lock(store, key="job")
+election, queue = Election(session, key="leader"), Queue(session, key="q")
 lock.acquire()
 term = election.campaign()
 election.resign()

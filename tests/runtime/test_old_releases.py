@@ -18,6 +18,7 @@ CURE = "multipaxos upgrade finish"
 class OwnDictionary(Dictionary):
     """A user's subclass."""
 
+    kind = "own"
     version = 1
     earlier = None
 

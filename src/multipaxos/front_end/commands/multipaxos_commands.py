@@ -74,7 +74,6 @@ from multipaxos.machines.guard import key_watch_problem
 from multipaxos.machines.keyed_machine import COMMANDS as BUILT_IN_COMMANDS
 from multipaxos.machines.keyed_machine import RANDOM_COMMANDS
 from multipaxos.machines.keyspace.cost import TOO_COSTLY
-from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
 from multipaxos.machines.pipelines import (
     BATCH_SUBCOMMAND,
     PIPELINE_COMMANDS_MAX,
@@ -345,7 +344,7 @@ def limit_batch_results(command: Command, result: Result) -> Result:
     *command* is the whole batch. Each command in it that is affected by a limit gets the error
     RESEND_ALONE, which tells the client to resend that command separately.
     """
-    if result in (TOO_COSTLY, PIPELINE_TOO_COSTLY, TOO_MUCH_TO_READ) and command[0] != TRANSACTION:
+    if result in (TOO_COSTLY, TOO_MUCH_TO_READ) and command[0] != TRANSACTION:
         # The batch was too costly as a whole, so nothing was done. Each command may still succeed
         # alone.
         return (RESEND_ALONE,) * len(pipelines.commands_of(command))

@@ -39,13 +39,10 @@ from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.chunking import count_characters
 from multipaxos.machines.execution.pipelined import request_cost_limit
 from multipaxos.machines.keyspace.cost import (
-    BYTES_PER_COST_UNIT,
     COMMAND_MEMORY_BYTES_MAX,
     READ_TOO_SLOW,
 )
-from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
 from multipaxos.machines.keyspace.quota import MIB
-from multipaxos.machines.pipelines import PIPELINE_NAMES
 from multipaxos.machines.requests import needs_link
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node.admission_queue import AdmissionQueue
@@ -87,12 +84,6 @@ PIPELINE_MUST_BE_SPLIT = Refused(reason="these commands cost too much to share a
 The refusal of a pipeline that should be split.
 
 No client sees it, because the front end submits the commands again in smaller groups.
-"""
-TOO_COSTLY_FOR_CUSTOM_MACHINE = Refused(reason=PIPELINE_TOO_COSTLY.text.removeprefix("REFUSED "))
-"""
-The refusal of a request that would take too much processor time.
-
-The built-in state machines refuse such a request themselves.
 """
 
 
@@ -292,9 +283,9 @@ class Admission:
         # A follower answers costly reads itself. If it forwarded them, the master might have to
         # send the long results of a thousand reads at once.
         is_follower = replica.lease is None and replica.master is not None
-        is_local = replica.machine.is_built_in and replica.machine.is_read(command)
+        is_read = replica.machine.is_read(command)
         # A few reads need a link of their own, to record the time at which they ran.
-        if is_local and not needs_link(command) and (is_follower or not estimate.is_complete):
+        if is_read and not needs_link(command) and (is_follower or not estimate.is_complete):
             self._read_locally(request_id, command, is_quick=estimate.is_complete)
         elif not self._needs_full_dry_run(command, estimate):
             self._propose(request, estimate)
@@ -376,18 +367,10 @@ class Admission:
             # Check the state's size again: it may have neared its limit while the request waited.
             is_write = not self._replica.machine.is_read(command)
             return is_write and not estimate.reserve_fractions and self._is_near_limit()
-        machine = self._replica.machine
         size = self._replica.snapshot.tally().bytes
-        if machine.is_built_in:
-            # A write adds at most its arguments, its memory limit, and a copy of all other keys.
-            growth_max = count_characters(command) + COMMAND_MEMORY_BYTES_MAX + size
-        else:
-            growth_max = BYTES_PER_COST_UNIT * request_cost_limit(machine, command)
-        return (
-            self.headroom.free_bytes(size) <= growth_max
-            or self._is_near_limit()
-            or (command[0] in PIPELINE_NAMES and not machine.is_built_in)
-        )
+        # A write adds at most its arguments, its memory limit, and a copy of all other keys.
+        growth_max = count_characters(command) + COMMAND_MEMORY_BYTES_MAX + size
+        return self.headroom.free_bytes(size) <= growth_max or self._is_near_limit()
 
     def _finish_dry_run(
         self, request: Request, result: Callable[[], tuple[CostEstimate, Command]]
@@ -397,7 +380,7 @@ class Admission:
 
         *result* returns the measured cost and the command to propose.
         """
-        request_id, command, _ = request
+        request_id, _, _ = request
         del self._running[request_id]
         estimate, annotated = result()
         if (
@@ -405,15 +388,9 @@ class Admission:
             and self._dry_run_bytes_max < COMMAND_MEMORY_BYTES_MAX
         ):
             self._on_outcome(request_id, WRITE_EXCEEDS_MEMORY)
-        elif (
-            estimate.is_complete
-            or self._replica.machine.is_built_in
-            or command[0] not in PIPELINE_NAMES
-        ):
+        else:
             self._propose(request, estimate, annotated)
             self._flush()
-        else:
-            self._on_outcome(request_id, TOO_COSTLY_FOR_CUSTOM_MACHINE)
 
     def _fits_memory(self, estimate: CostEstimate) -> bool:
         """

@@ -116,7 +116,7 @@ def annotate_with_reserve(
     That number is a fraction of the reserve. If *request* is a pipeline, *fractions* holds one
     fraction for each of its commands. Otherwise *fractions* holds a single fraction.
     """
-    if not any(fractions) or not quota_mib or not machine.is_built_in:
+    if not any(fractions) or not quota_mib:
         return request
     reserve_bytes = max(quota_mib, RESERVE_MIB_MIN) * MIB
     # A transaction has a single fraction. Only the first write is annotated with it, but it applies
