@@ -83,14 +83,14 @@ def test_batches_have_the_requested_read_fraction() -> None:
 
 
 def test_a_register_has_one_value() -> None:
-    """The register state machine holds a single value, so its commands have no key."""
+    """The register state machine holds a single value, whose key is empty."""
     data_set = DataSet(state="register", value_bytes=8)
 
     batches = generate_batches(Load(pipeline=2, reads=0.5), data_set, random.Random(1))
 
     commands = {tuple(command) for batch in batches for command in parse_resp(batch.request)}
-    assert commands == {(b"SET", data_set.value(0)), (b"GET",)}
-    assert [*preload_commands(data_set)] == [(b"SET", data_set.value(0))]
+    assert commands == {(b"SET", b"", data_set.value(0)), (b"GET", b"")}
+    assert [*preload_commands(data_set)] == [(b"SET", b"", data_set.value(0))]
 
 
 def test_large_values_are_preloaded_in_several_commands() -> None:

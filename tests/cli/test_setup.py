@@ -11,6 +11,7 @@ import pytest
 from click.testing import CliRunner, Result
 from tests.cli.test_members import make_member
 from tests.docs.documents import blocks_in
+from tests.statuses import typed
 
 from multipaxos.cli import main, members
 from multipaxos.cli.deployment import file_contents
@@ -427,7 +428,7 @@ def test_an_invalid_or_conflicting_proxy_changes_nothing(
 def test_removing_a_serving_server_warns_about_restores(monkeypatch: pytest.MonkeyPatch) -> None:
     """A drill begins by removing production servers that are still running."""
     run_cli(f"setup main {THREE_HOSTS}")
-    statuses = {"B": {"phase": "serving", "chain": "9c61"}, "C": {"phase": "removed"}}
+    statuses = typed({"B": {"phase": "serving", "chain": "9c61"}, "C": {"phase": "removed"}})
     monkeypatch.setattr("multipaxos.cli.deployment.setup.fetch_target_statuses", lambda _: statuses)
 
     output = run_cli("setup main --remove B --remove C").stderr

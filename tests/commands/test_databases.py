@@ -172,8 +172,9 @@ def test_a_watcher_sees_only_its_database(
             *key_filter,
         )
 
-    # SET with one argument writes a special value that has no key.
-    send_pipeline(writer, "SET k 0; SELECT 2; SET k 2; SELECT 1; SET k 1; FLUSHDB; SET bare")
+    # The empty key holds the value that has no key.
+    send_pipeline(writer, "SET k 0; SELECT 2; SET k 2; SELECT 1; SET k 1; FLUSHDB")
+    writer.ask("SET", "", "bare")
 
     # Skip the reply to SELECT, and the heartbeats.
     all_changes, key_changes = (

@@ -43,10 +43,10 @@ def test_a_state_near_its_quota_or_the_memory_limit_raises_an_alarm(tmp_path: Pa
     assert server.metric_values()["quota_used_bytes"] == 900_129
     server.requests.admission.headroom.state_bytes_max = 2**20
 
-    message = "has a state of 0.9 MiB, and memory for one of 1 MiB"
+    message = "has a state of 900,129 bytes, and memory for one of 1.0 MiB"
     assert (
         server.alarms()["MultipaxosMemoryNearlyFull"]
-        == f"{message}; database 0 is the largest, with 0.9 MiB"
+        == f"{message}; database 0 is the largest, with 900,129 bytes"
     )
 
 
@@ -208,7 +208,7 @@ def test_a_nearly_full_disk_raises_an_alarm(tmp_path: Path) -> None:
     with server.options.state_path.open("wb") as file:
         file.truncate(2**43)  # The file is sparse.
 
-    assert "a state of 8796.1 GB" in server.alarms()["MultipaxosDiskNearlyFull"]
+    assert "a state of 8,192.0 GiB" in server.alarms()["MultipaxosDiskNearlyFull"]
 
 
 class SmallPacketsOnly(Cluster):

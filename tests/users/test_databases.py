@@ -122,5 +122,7 @@ def test_a_file_names_databases_only_where_they_are_not_the_default() -> None:
 
 @pytest.mark.parametrize("value", ["1", "[16]", "[-1]", '["1"]', "[true]", '""', "[1.0]"])
 def test_invalid_database_numbers_are_refused(value: str) -> None:
-    with pytest.raises(ConfigError, match=r"users\.ann\.databases must list numbers from 0 to 15"):
+    with pytest.raises(
+        ConfigError, match=r"users\.ann\.databases must be a list of numbers from 0 to 15"
+    ):
         parse_users(f"[users.ann]\ndatabases = {value}")

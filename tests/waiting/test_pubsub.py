@@ -7,7 +7,7 @@ from harness.virtual.clients import Client
 from harness.virtual.cluster import Cluster
 
 from multipaxos.chain.messages import Envelope, Forward
-from multipaxos.front_end.port import channels, connection
+from multipaxos.front_end.port import channels
 from multipaxos.loop import time_slices
 from multipaxos.machines.pipelines import pack_pipeline
 
@@ -199,7 +199,7 @@ def test_a_slow_subscriber_gets_every_message_or_is_disconnected(
     if limit == "budget":
         port.memory_budget.bytes_max = 4 * 2**20
     else:
-        monkeypatch.setattr(connection, "BACKLOG_BYTES_MAX", 4 * 2**20)
+        monkeypatch.setattr(client_memory, "BACKLOG_BYTES_MAX", 4 * 2**20)
 
     def publish(count: int) -> None:
         for _ in range(count):

@@ -3,7 +3,6 @@
 import time
 from collections.abc import Callable
 from functools import cache
-from math import inf
 from pathlib import Path
 from random import Random
 
@@ -14,6 +13,7 @@ from multipaxos.joining.proxy_connection import ProxyConnector
 from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
+from multipaxos.system.log_once import LogOnce
 from multipaxos.system.threads import gevent_safe_sleep_function
 
 STANDBY_SECONDS = 1.0
@@ -108,15 +108,14 @@ class _EvictionLog:
         self._size_mib = size_mib
         self._unreported_keys = 0
         self._failing_since: float | None = None
-        self._next_report_at = -inf
-        self._next_warning_at = -inf
+        self._logged = LogOnce(LOG_INTERVAL_SECONDS)
 
     def note_success(self, evicted_count: int) -> None:
         self._failing_since = None
         self._unreported_keys += evicted_count
 
     def report_if_due(self) -> None:
-        if self._unreported_keys and boot_seconds() >= self._next_report_at:
+        if self._unreported_keys and self._logged.is_due("evictions"):
             log.info(
                 "this process has evicted %d keys from database %d, to keep it within %g MiB",
                 self._unreported_keys,
@@ -124,15 +123,13 @@ class _EvictionLog:
                 self._size_mib,
             )
             self._unreported_keys = 0
-            self._next_report_at = boot_seconds() + LOG_INTERVAL_SECONDS
 
     def note_failure(self, error: Exception) -> None:
         now = boot_seconds()
         if self._failing_since is None:
             self._failing_since = now
         has_lasted = now > self._failing_since + WARN_AFTER_SECONDS
-        if (has_lasted or isinstance(error, ClaimedError)) and now >= self._next_warning_at:
-            self._next_warning_at = now + LOG_INTERVAL_SECONDS
+        if (has_lasted or isinstance(error, ClaimedError)) and self._logged.is_due("failure"):
             log.warning("nothing is evicted from database %d: %s", self._database, error)
 
 

@@ -3,6 +3,7 @@
 from multipaxos.front_end.port.channels import BACKLOG_BYTES_MAX
 from multipaxos.front_end.port.served_client import ServedClient
 from multipaxos.front_end.requests.pops import BLOCKED_KEY_BYTES
+from multipaxos.units import format_size
 
 
 class ClientMemory:
@@ -52,7 +53,7 @@ class ClientMemory:
         """Log why the client is disconnected for the memory that it holds."""
         client = self._client
         port, subscriber = client.port, client.subscriber
-        memory_used = f"{(subscriber.memory_bytes + client.output.memory_bytes) / 2**20:.1f} MiB"
+        memory_used = format_size(subscriber.memory_bytes + client.output.memory_bytes)
         if subscriber.backlog_bytes > BACKLOG_BYTES_MAX:
             why = f"it has fallen {memory_used} behind"
         else:
@@ -63,6 +64,6 @@ class ClientMemory:
             address = client.request_input.client_state.peer_address
             text = (
                 f"disconnects a client of user {user} at {address}: all clients together may hold "
-                f"{port.memory_budget.bytes_max / 2**20:.1f} MiB, and it holds the most"
+                f"{format_size(port.memory_budget.bytes_max)}, and it holds the most"
             )
             port.log.warning_event("client dropped", text, user=user, address=address)
