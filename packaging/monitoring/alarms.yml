@@ -139,7 +139,7 @@ groups:
       - alert: MultipaxosMessagesRefused
         expr: |
           sum by (job, instance, reason) (increase(multipaxos_datagrams_refused_total{
-            reason=~"unsealed|unknown key|other cluster|other receiver|wrong address|wrong speaker"}[2m])) > 0
+            reason=~"unsealed|unknown key|other cluster|other receiver|wrong address|wrong speaker|old release"}[2m])) > 0
         for: 10m
         labels:
           severity: warning

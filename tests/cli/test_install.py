@@ -169,6 +169,22 @@ def test_no_server_restarts_if_a_rolling_upgrade_would_stop_halfway(
     assert advice in result.output
 
 
+def test_stopped_servers_of_an_old_version_are_all_started_and_then_name_the_switch() -> None:
+    run_cli(f"setup main {THREE_HOSTS}")
+    alarms = {"MultipaxosServerMissing": "does not take part: run 'multipaxos upgrade finish'"}
+
+    steps, result = simulate_install(
+        "",
+        lambda steps_done: fake_statuses(
+            "ABC", "ABC" if "c" in steps_done else "", rules={"machine_version": 10}, alarms=alarms
+        ),
+        dict.fromkeys("abc", 0),
+    )
+
+    assert (steps, result.exit_code) == ("abc", 1)
+    assert "multipaxos upgrade finish" in result.output
+
+
 def test_a_server_that_does_not_stay_up_ends_the_restarts() -> None:
     """The other servers would fail in the same way."""
     run_cli(f"setup main {THREE_HOSTS}")

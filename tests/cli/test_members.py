@@ -89,6 +89,7 @@ def make_status(link: int, accepted: str | None = None, **overrides: Any) -> dic
     return {
         "chain": "old",
         "phase": "serving",
+        "sits_out": False,
         "link": link,
         "accepted": accepted,
         "members": [{"uid": uid, "votes": True} for uid in "ABCDE"],

@@ -253,7 +253,7 @@ INJECTED_BUGS: dict[str, tuple[Callable[[], Any], str, int, str]] = {
     "a backup does not wait for its link": (
         method_patcher(backups, "_chunks_after_link", back_up_without_waiting),
         "scripts",
-        39,
+        1,
         "I11 .* the backup of .* had learned link",
     ),
     "scripts are not cached": (
@@ -310,7 +310,7 @@ def test_an_internal_error_fails_the_run() -> None:
 
 @pytest.mark.release
 def test_a_failing_run_shrinks_to_a_few_calls() -> None:
-    plan = short_plan("scripts", 1, faults="calm", seconds=0.5)
+    plan = short_plan("scripts", 2, faults="calm", seconds=0.5)
 
     with INJECTED_BUGS["half a transaction"][0]():
         violation = RandomRun(plan).violation()

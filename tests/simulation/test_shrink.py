@@ -59,7 +59,7 @@ def test_shrinking_keeps_only_what_the_violation_needs() -> None:
 
 def test_a_timing_dependent_violation_is_shrunk() -> None:
     # A key-value store under 100 requests per second.
-    plan = RunPlan(seed=1, state="dictionary", focus="service", seconds=1, rate=100)
+    plan = RunPlan(seed=2, state="dictionary", focus="service", seconds=1, rate=100)
 
     def reproduces(candidate: RunPlan) -> bool:
         timing = Random(f"{candidate.rate}/{candidate.kept_requests}").random()

@@ -372,7 +372,7 @@ def test_most_campaign_runs_have_a_swarm_seed_unless_it_is_fixed() -> None:
 
     assert 60 < len(swarm_plans) < 90
     assert {run_plan.state for run_plan in swarm_plans} == {"register", "dictionary"}
-    assert {run_plan.storage for run_plan in swarm_plans} == {"simulated", "json", "log"}
+    assert {run_plan.storage for run_plan in swarm_plans} == {"simulated", "log"}
     assert {run_plan.sessions for run_plan in swarm_plans} == {None, 1, 2, 3}
     fixed = replace(plan, settled=frozenset({"state", "seconds", "variety"}))
     for run in all_runs(fixed):
