@@ -7,7 +7,7 @@ from harness.virtual.clients import Client
 from harness.virtual.cluster import Cluster
 
 from multipaxos.chain.messages import Envelope, Forward
-from multipaxos.front_end.port import channels
+from multipaxos.front_end.port import channels, client_memory
 from multipaxos.loop import time_slices
 from multipaxos.machines.pipelines import pack_pipeline
 
