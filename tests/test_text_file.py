@@ -140,3 +140,20 @@ def test_a_path_that_exists_with_a_tilde_is_kept(tmp_path: Path) -> None:
 
     assert user_path("~/state", tmp_path) == tmp_path / "~/state"
     assert user_path("~no-such-user.txt", tmp_path) == tmp_path / "~no-such-user.txt"
+
+
+def test_a_line_is_yielded_before_the_rest_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    source = io.BytesIO(b"a line\r\n" * 100_000)
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(source))
+
+    lines = read_lines(STANDARD_INPUT)
+
+    assert next(lines) == "a line\n"
+    assert source.tell() < 2 * text_file.BLOCK_BYTES
+    assert [*lines] == ["a line\n"] * 99_999
+
+
+@pytest.mark.parametrize("encoding", ["utf-32", "utf-16-le", "utf-16-be"])
+def test_an_encoding_that_would_be_misread_is_refused(encoding: str) -> None:
+    with pytest.raises(TextFileError, match="save the file as UTF-8"):
+        text_file.decode_text("secret".encode(encoding))

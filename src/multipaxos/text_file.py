@@ -5,10 +5,11 @@ import gzip
 import io
 import lzma
 import os
-import re
 import sys
 import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import nullcontext
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from multipaxos.errors import MultipaxosError
 STANDARD_INPUT = Path("-")
 """Names standard input, as in most commands; a file of that name is ``$PWD/-``."""
 
+BLOCK_BYTES = 2**16
 DECOMPRESSED_BYTES_MAX = 128 * 2**20
 """
 The most that a compressed file may hold, so that a small file cannot fill the memory. Checking a
@@ -30,6 +32,7 @@ _DECOMPRESSORS: Mapping[bytes, Callable[[Any], Any]] = {
     b"BZh": bz2.open,
     b"\xfd7zXZ\0": lzma.open,
 }
+_MAGIC_BYTES_MAX = max(map(len, _DECOMPRESSORS))
 
 
 class TextFileError(MultipaxosError, ValueError):
@@ -64,16 +67,7 @@ def decode_text(content: bytes) -> str:
 
     It is UTF-8, unless a byte-order mark says that it is UTF-16.
     """
-    text: str
-    try:
-        text, _ = webencodings.decode(content, "utf-8", errors="strict")
-    except UnicodeDecodeError as error:
-        line = error.object.count(b"\n", 0, error.start) + 1
-        raise TextFileError(
-            f"line {line}: byte 0x{error.object[error.start]:02X} is not "
-            f"{error.encoding.upper()}: save the file as UTF-8"
-        ) from None
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    return "".join(_decode([content]))
 
 
 def read_text(path: Path, *, bytes_max: int | None = None, size: int = -1) -> str:
@@ -84,43 +78,73 @@ def read_text(path: Path, *, bytes_max: int | None = None, size: int = -1) -> st
     TextFileError if the file is not text or has more than *bytes_max* bytes, and OSError if it
     cannot be read.
     """
-    if bytes_max is not None and (size < 0 or size > bytes_max):
-        size = bytes_max + 1  # One more byte shows that the file is too long.
-    content = _read_bytes(path, size)
-    _check_length(content, bytes_max)
-    content = _decompress(content)
-    _check_length(content, bytes_max)
-    return decode_text(content)
+    return "".join(read_lines(path, bytes_max=bytes_max, size=size))
 
 
 def read_lines(path: Path, *, bytes_max: int | None = None, size: int = -1) -> Iterator[str]:
-    """Yield the lines of :func:`read_text`, with their line endings."""
-    for line in re.finditer(r".*\n|.+", read_text(path, bytes_max=bytes_max, size=size)):
-        yield line[0]
+    """Yield the lines of :func:`read_text` as they arrive, with their line endings."""
+    blocks = _limit(_read_blocks(path, size), bytes_max)
+    line = io.StringIO()
+    for text in _decode(_limit(_decompress(blocks), bytes_max)):
+        *ends, rest = text.split("\n")
+        for end in ends:
+            yield f"{line.getvalue()}{end}\n"
+            line = io.StringIO()
+        line.write(rest)
+    if line.tell():
+        yield line.getvalue()
 
 
-def _read_bytes(path: Path, size: int) -> bytes:
-    if path != STANDARD_INPUT:
-        with path.open("rb") as file:
-            return file.read(size)
-    if sys.stdin is None:
-        raise TextFileError("standard input is closed")
-    return sys.stdin.buffer.read(size)
-
-
-def _decompress(content: bytes) -> bytes:
-    magic = next(filter(content.startswith, _DECOMPRESSORS), None)
-    if magic is None:
-        return content
+def _decode(blocks: Iterable[bytes]) -> Iterator[str]:
+    newlines = io.IncrementalNewlineDecoder(None, translate=True)
+    line = 1
     try:
-        with _DECOMPRESSORS[magic](io.BytesIO(content)) as file:
+        texts, _ = webencodings.iter_decode(blocks, "utf-8", errors="strict")
+        for text in map(newlines.decode, texts):
+            if line == 1 and "\0" in text.partition("\n")[0]:  # UTF-32 decodes like that.
+                raise TextFileError("line 1 has a NUL character: save the file as UTF-8")
+            line += text.count("\n")
+            yield text
+    except UnicodeDecodeError as error:
+        line += error.object.count(b"\n", 0, error.start)
+        raise TextFileError(
+            f"line {line}: byte 0x{error.object[error.start]:02X} is not "
+            f"{error.encoding.upper()}: save the file as UTF-8"
+        ) from None
+    yield newlines.decode("", final=True)
+
+
+def _read_blocks(path: Path, size: int) -> Iterator[bytes]:
+    if path == STANDARD_INPUT and sys.stdin is None:
+        raise TextFileError("standard input is closed")
+    file: Any
+    with nullcontext(sys.stdin.buffer) if path == STANDARD_INPUT else path.open("rb") as file:
+        bytes_left = sys.maxsize if size < 0 else size
+        block = file.read(min(bytes_left, _MAGIC_BYTES_MAX))
+        while block:
+            yield block
+            bytes_left -= len(block)
+            block = file.read1(min(bytes_left, BLOCK_BYTES))
+
+
+def _decompress(blocks: Iterator[bytes]) -> Iterator[bytes]:
+    start = next(blocks, b"")
+    magic = next(filter(start.startswith, _DECOMPRESSORS), None)
+    if magic is None:
+        return chain([start], blocks)
+    packed = io.BytesIO(b"".join([start, *blocks]))
+    try:
+        with _DECOMPRESSORS[magic](packed) as file:
             unpacked: bytes = file.read(DECOMPRESSED_BYTES_MAX + 1)
     except (EOFError, OSError, zlib.error, lzma.LZMAError) as error:
         raise TextFileError(f"it is compressed, and damaged or cut off: {error}") from error
-    _check_length(unpacked, DECOMPRESSED_BYTES_MAX, advice=": unpack it first")
-    return unpacked
+    return _limit([unpacked], DECOMPRESSED_BYTES_MAX, advice=": unpack it first")
 
 
-def _check_length(content: bytes, bytes_max: int | None, advice: str = "") -> None:
-    if bytes_max is not None and len(content) > bytes_max:
-        raise TextFileError(f"it has more than {bytes_max:,} bytes{advice}")
+def _limit(blocks: Iterable[bytes], bytes_max: int | None, advice: str = "") -> Iterator[bytes]:
+    total_bytes = 0
+    for block in blocks:
+        total_bytes += len(block)
+        if bytes_max is not None and total_bytes > bytes_max:
+            raise TextFileError(f"it has more than {bytes_max:,} bytes{advice}")
+        yield block

@@ -120,7 +120,7 @@ def test_the_log_names_a_client_that_is_dropped_for_its_memory(
 
     assert caplog.messages[-1] == (
         "server A: disconnects a client of user bob at 10.0.0.5:50000: "
-        "all clients together may hold 0.5 MiB, and it holds the most"
+        "all clients together may hold 524,288 bytes, and it holds the most"
     )
 
 

@@ -51,7 +51,7 @@ def _input_lines() -> Iterable[str]:
     stdin: Any = sys.stdin.buffer
     if not isinstance(stdin, io.BufferedReader):  # A program has replaced sys.stdin.
         stdin = io.BufferedReader(stdin)
-    # Each line runs as soon as it arrives. An invalid byte is refused then, with the line's number.
+    # Each line runs as soon as it arrives. A byte that is not UTF-8 stays a byte of its argument.
     _, encoding = webencodings.decode(stdin.peek(), "utf-8")
     lines = io.TextIOWrapper(stdin, encoding.name, errors="surrogateescape")
     return (line.removeprefix("\N{BYTE ORDER MARK}") for line in lines)

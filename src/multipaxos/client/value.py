@@ -43,7 +43,7 @@ def connect(  # noqa: PLR0913 - all but the first are optional keyword arguments
 
     Each address is a ``host:port`` string or a Redis URL. Pass several strings, or one
     comma-separated string. The addresses are tried in the order given. Instead of addresses, you
-    can pass the servers' configuration: a Config, or the path of a ``.toml`` file. *user*,
+    can pass the servers' configuration, as the path of a ``.toml`` file. *user*,
     *password* and *database* override the values in a URL. Commands soon go straight to the master,
     if it is among these addresses.
 

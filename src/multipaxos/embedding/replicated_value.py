@@ -110,7 +110,7 @@ class ReplicatedValue(AsyncMethods):
     Server *uid* of a cluster, embedded in this program, with a client that needs no network.
 
     It serves its peers and other clients as ``multipaxos server`` does, on the addresses in
-    *config*: a :class:`Config`, the path of a TOML file, or None for three servers on this machine.
+    *config*: the path of a TOML file, or None for three servers on this machine.
     *state* (the state machine), *master* (elect a leader), *directory* and *trace* match
     that command's options. *extra* and *without* match ``--with`` and ``--without``, which turn
     protocol features on and off. *state* may also be your own subclass of StateMachine; the default
