@@ -7,6 +7,7 @@ import lzma
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -94,9 +95,12 @@ def test_a_file_that_is_not_text_is_refused(
         read_text(path)
 
 
-def test_reading_an_endless_file_stops_at_the_limit() -> None:
+def test_reading_an_endless_file_stops_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    endless = SimpleNamespace(read=b"x".__mul__, read1=b"x".__mul__)
+    monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=endless))
+
     with pytest.raises(TextFileError, match="it has more than 1,000 bytes"):
-        read_text(Path("/dev/zero"), bytes_max=1000)
+        read_text(STANDARD_INPUT, bytes_max=1000)
 
 
 def test_a_small_file_does_not_unpack_to_a_huge_one(

@@ -1,12 +1,15 @@
 """What a server reports about itself. ``status()`` and ``status --json`` give it as a dict."""
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Self
 
 import msgspec
 
+from multipaxos.machines import MACHINES
 from multipaxos.machines.charter import Rules
+from multipaxos.machines.version_gates import OLDEST_SERVED_VERSION
 
 _OMITTED_IF_NONE = ("local_copies", "given_up_for", "advice", "hears")
 
@@ -125,6 +128,17 @@ class ServerStatus:
     def has_vote(self) -> bool:
         """Whether the server votes on the link in progress, even if it is cut off."""
         return self.phase in ("serving", "cut off")
+
+    @property
+    def waits_for_switch(self) -> bool:
+        """Whether the server refuses clients, because its chain's version is no longer served."""
+        is_old = self.state in MACHINES and self.chain_version < OLDEST_SERVED_VERSION
+        return is_old and self.is_serving and "MultipaxosServerMissing" in self.alarms
+
+    @property
+    def is_too_old(self) -> bool:
+        """Whether the server runs 0.9.0 or earlier. The oldest do not report their release."""
+        return not self.release or re.match(r"0\.\d\.", self.release) is not None
 
     @property
     def holds_lease(self) -> bool:

@@ -9,6 +9,8 @@ from tests.runtime.fake_sockets import MessengerHarness, envelope_to_a
 
 from multipaxos.chain.links import Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.messages import CURRENT_RELEASE, WhereAreYou
+from multipaxos.cli.status import format_statuses
+from multipaxos.health.alarms import lost_majority_advice
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.version_gates import NEWEST_VERSION
 
@@ -76,6 +78,22 @@ def test_a_held_cluster_refuses_each_kind_of_request(commands: list[str]) -> Non
 
     assert "REFUSED" in str(replies[-1])
     assert CURE in str(replies[-1])
+
+
+def test_status_shows_a_held_cluster_as_waiting_and_advises_no_recovery() -> None:
+    statuses = {uid: server.status() for uid, server in Cluster(version=10).servers.items()}
+
+    _, *rows = format_statuses(statuses, width=200)[:4]
+
+    assert all("waits for the switch" in row.plain for row in rows)
+    assert lost_majority_advice(statuses) == "'multipaxos upgrade' names the next step."
+
+
+@pytest.mark.parametrize("version", [3, NEWEST_VERSION])
+def test_a_silent_peer_may_be_old_only_if_the_chain_is(version: int) -> None:
+    advice = Cluster(version=version).server.firewall_advice("B")
+
+    assert ("upgrade them together" in advice) == (version == 3)
 
 
 def test_the_client_library_may_retry_until_the_switch() -> None:

@@ -295,6 +295,8 @@ def _name(uid: str) -> Text:
 
 
 def _phase(answer: ServerStatus) -> Text:
+    if answer.waits_for_switch:
+        return Text("waits for the switch", style=WAITING_STYLE)
     style = SERVING_STYLE if answer.is_serving else WAITING_STYLE
     return Text(printable(answer.phase), style=style)
 

@@ -19,6 +19,7 @@ from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.members import run_admin_request
 from multipaxos.cli.status import describe_releases, describe_unfinished_upgrade
 from multipaxos.client.member_list import NO_MEMBERS_MESSAGE
+from multipaxos.configuration.advice import UPGRADE_TOGETHER
 from multipaxos.health.alarms import format_names
 from multipaxos.health.statuses import (
     StatusResponses,
@@ -92,7 +93,10 @@ def _obstacles(
     statuses: Mapping[str, ServerStatus], must_answer: list[str], version: int
 ) -> Iterator[str]:
     """Yield what the operator must do before the chain can switch to *version*."""
-    if older := [uid for uid, status in statuses.items() if status.machine_version < version]:
+    older = [uid for uid, status in statuses.items() if status.machine_version < version]
+    if any(statuses[uid].is_too_old for uid in older):
+        yield UPGRADE_TOGETHER
+    elif older:
         yield f"upgrade {format_names(older)}"
     if unreachable := [uid for uid in must_answer if uid not in statuses]:
         yield f"start or remove {format_names(unreachable)}, whose release is unknown"

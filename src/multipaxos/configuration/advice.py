@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 REMOVE_COMMAND = "del" if sys.platform == "win32" else "rm"
 JOIN_CLUSTER_NAME = "joined"
 """The name of clusters that programs embed with ``multipaxos.join()``, without options or files."""
+UPGRADE_TOGETHER = "stop all servers, proxies and programs, and upgrade them together"
 
 _COMMAND = re.compile(
     r"(?<=')multipaxos (?:backup|execute|get|members|recover|rules|set|status|upgrade)\b[^']*(?=')"
@@ -24,11 +25,18 @@ def add_options_to_commands(message: str, options: Mapping[str, object]) -> str:
     ...     "Run 'multipaxos recover'.", {"--config": "main.toml", "--via": None}
     ... )
     "Run 'multipaxos recover --config main.toml'."
+    >>> add_options_to_commands("Run 'multipaxos status --config a'.", {"--config": "b"})
+    "Run 'multipaxos status --config a'."
     """
-    suffix = "".join(f" {name} {shell_quote(value)}" for name, value in options.items() if value)
+
+    def complete(command: re.Match[str]) -> str:
+        words = command[0].split()
+        lacking = {name: value for name, value in options.items() if value and name not in words}
+        return command[0] + "".join(f" {name} {shell_quote(v)}" for name, v in lacking.items())
+
     # This message is a replicated result, which must be the same in all releases. So amend it here.
     message = message.replace("rules set quota_mib'", "rules set quota_mib MIB'")
-    return _COMMAND.sub(lambda command: command[0] + suffix, message)
+    return _COMMAND.sub(complete, message)
 
 
 def directory_setting(cluster: str) -> str:

@@ -76,6 +76,8 @@ def describe_quorum(quorum: QuorumHealth) -> str:
 def lost_majority_advice(responses: StatusResponses) -> str:
     """Return advice for a cluster in which too few voters take part."""
     statuses = successful_statuses(responses).values()
+    if any(status.waits_for_switch for status in statuses):
+        return "'multipaxos upgrade' names the next step."
     # These voters have lost their saved state, and so cannot vote.
     lost_voters = {uid for status in statuses for uid in status.lost_votes}
     if not lost_voters:

@@ -125,7 +125,7 @@ def why_unsafe_to_stop(uid: str, responses: StatusResponses) -> str | None:
 
 def _why_no_rolling_upgrade(statuses: Mapping[str, ServerStatus]) -> str | None:
     """Return why a server of this release would not serve beside the servers with *statuses*."""
-    old_servers = [uid for uid, status in statuses.items() if _is_too_old(status)]
+    old_servers = [uid for uid, status in statuses.items() if status.is_too_old]
     if old_servers:
         return (
             f"release 0.9.0 or earlier, which runs at {format_names(old_servers)}, cannot be "
@@ -139,11 +139,6 @@ def _why_no_rolling_upgrade(statuses: Mapping[str, ServerStatus]) -> str | None:
             "run 'multipaxos upgrade finish'"
         )
     return None
-
-
-def _is_too_old(status: ServerStatus) -> bool:
-    """Return whether the server runs 0.9.0 or earlier. The oldest do not report their release."""
-    return not status.release or re.match(r"0\.\d\.", status.release) is not None
 
 
 def _built_in_version(statuses: Iterable[ServerStatus]) -> int | None:

@@ -21,7 +21,11 @@ from multipaxos.chain.links import Chosen, DecidedLink, Link, NewMaster, Update,
 from multipaxos.chain.messages import ChainMessage, Envelope, Forward, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import NON_TEXTBOOK_GROUP, custom_messages
-from multipaxos.configuration.advice import add_options_to_commands, lost_quorum_advice
+from multipaxos.configuration.advice import (
+    UPGRADE_TOGETHER,
+    add_options_to_commands,
+    lost_quorum_advice,
+)
 from multipaxos.configuration.cluster_key import fingerprints_of
 from multipaxos.configuration.config import Address
 from multipaxos.front_end.role import Role
@@ -624,7 +628,11 @@ class Node:
         noun = "port" if len(ports) == 1 else "ports"
         protocols = "TCP" if self.options.transport == "tcp" else "UDP and TCP"
         port_list = ", ".join(map(str, ports))
-        return f"; between the servers, {noun} {port_list} must be open for {protocols}"
+        advice = f"; between the servers, {noun} {port_list} must be open for {protocols}"
+        if why_version_unserved(self.replica):
+            # Up to 0.3.0, a server cannot read our messages, and so never reveals its release.
+            advice += f". If a peer runs release 0.9.0 or earlier, {UPGRADE_TOGETHER}"
+        return advice
 
     def set_faults(self, line: bytes) -> None:
         """
