@@ -22,9 +22,9 @@ from multipaxos.machines.keyspace.entries import ATTACHED, as_entries
 from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
 from multipaxos.machines.keyspace.quota import size_of
 from multipaxos.machines.maps import Map
-from multipaxos.machines.pipelines import pack_conditional_transaction
+from multipaxos.machines.pipelines import pack_conditional_transaction, pack_pipeline
 from multipaxos.machines.texts import BASE64_PREFIX, escapes, text_of, value_from_bytes
-from multipaxos.machines.versions.conversions import VERSION_SWITCHED
+from multipaxos.machines.versions.conversions import VERSION_SWITCHED, has_outdated_encoding
 from multipaxos.runtime.node.change_log import is_watched
 
 UNUSUAL_STRINGS = sorted(
@@ -56,6 +56,26 @@ def test_binary_keys_and_values_survive_a_version_switch(version: int, request_p
     assert (values, sorted(keys)) == (UNUSUAL_STRINGS, UNUSUAL_STRINGS)
     replies = send(store, [(b"CAS", string, string, string) for string in UNUSUAL_STRINGS])
     assert replies == [b"OK"] * len(UNUSUAL_STRINGS)
+
+
+def test_a_key_that_the_switch_renames_still_expires() -> None:
+    expiry_microseconds = 100 * 10**6
+    stored = Map({BASE64_PREFIX + "a": ("value", expiry_microseconds)})
+    store = SimulatedStore(version=3, value=stored)
+    assert store.send([(b"GET", BASE64_PREFIX_BYTES + b"a")]) == [b"value"]
+
+    store.cluster.run(110)
+
+    assert not store.server.replica.snapshot.value
+
+
+def test_a_size_limit_in_a_pipeline_is_not_mistaken_for_the_encoding_of_version_3() -> None:
+    limited = Dictionary().bounded(("SETRANGE", "k", "0", "v"), 5000)
+    assert limited[-1].startswith(BASE64_PREFIX)
+
+    assert not has_outdated_encoding(
+        Dictionary(), pack_pipeline([limited, ("GET", "k")], reads=False)
+    )
 
 
 def test_the_switch_from_version_3_encodes_only_strings_with_the_base64_prefix() -> None:

@@ -107,8 +107,7 @@ class SlowLinks(Evaluation):
 
     def keep_for_later(self, envelope: Envelope) -> None:
         """Receive *envelope* again when the work in the background has ended."""
-        if len(self._deferred_envelopes) < DEFERRED_MESSAGES_MAX:
-            self._deferred_envelopes += (envelope,)
+        self._deferred_envelopes = (*self._deferred_envelopes, envelope)[:DEFERRED_MESSAGES_MAX]
 
     def link_applied(self, get_effect: ComputeEffect) -> None:
         """Handle the end of the background work. *get_effect* returns its result, or raises."""
