@@ -107,9 +107,9 @@ def test_a_server_dropped_by_its_cluster_no_longer_blocks_a_restore(
         {"uid": uid, "votes": True, "peer": f"10.0.0.{'_ABC'.index(uid)}:7101"} for uid in peers
     ]
     served = "copy-1.2" if suffix is None else chain + suffix
-    status = {**fake_statuses("A", "A", chain=served)["A"], "members": listed}  # type: ignore[dict-item]
+    status = {"phase": "serving", "chain": served, "link": 1, "members": listed}
 
-    simulate_install("A", lambda _: {"A": status, "C": status})
+    simulate_install("A", lambda _: typed({"A": status, "C": status}))
     run_cli("setup main D=10.0.0.4 --remove A --remove C")
 
     assert restore().exit_code == code

@@ -37,7 +37,7 @@ A, B, _ = built_in_config().servers.values()
 @pytest.mark.parametrize(
     "overrides, expected_text",
     [
-        ({"cluster": "my shop"}, "cluster must be 1 to 32 letters"),
+        ({"cluster": "my shop"}, "cluster must be a name of 1 to 32 letters"),
         ({"servers": {"A": A, "web-1.web": B}}, "not a valid server name"),
         ({"servers": [A, B]}, "servers must be a dict"),
         ({"servers": {"A": replace(A, peer="host:7101")}}, "peer must be an Address"),  # type: ignore[arg-type]
@@ -55,7 +55,7 @@ def test_a_configuration_that_cannot_work_is_refused(
 @pytest.mark.parametrize(
     "overrides, expected_text",
     [
-        ({"cluster": "my shop", "servers": {"A": A}}, "cluster must be 1 to 32 letters"),
+        ({"cluster": "my shop", "servers": {"A": A}}, "cluster must be a name of 1 to 32 letters"),
         ({"servers": {"A": B}}, "has the uid 'B'"),
         ({"servers": {"A": A, "B": replace(B, peer=A.peer)}}, "may be used only once"),
         (

@@ -125,7 +125,7 @@ def test_requests_of_one_event_loop_iteration_are_batched_into_one_link(tmp_path
         counts = [len(link["holds"]["updates"]) for link in links if "updates" in link["holds"]]
         assert counts == [1, SUBMIT_BATCH_MAX, 9]
         written_values = [
-            update["command"][1] for link in links for update in link["holds"].get("updates", ())
+            update["command"][-1] for link in links for update in link["holds"].get("updates", ())
         ]
         assert written_values == ["alone", *map(str, range(SUBMIT_BATCH_MAX + 9))]
 
@@ -428,7 +428,7 @@ async def main(reactor):
     for value in (a, b, c):
         await value.start()
     watch = b.watch()
-    await a.set("hello")
+    await a.set("", "hello")
     print(await b.get(), (await watch.__anext__()).value, await c.compare_and_set("hello", "bye"))
     counts = ReplicatedDict(a, "dict/", type=int)
     add = a.atomic(lambda: counts.update(n=counts.get("n", 0) + 1))
@@ -554,11 +554,11 @@ async def main(_=None):
     for value in values.values():
         await value.start()
     while values["A"].server.replica.master is None:
-        await values["A"].set("before")
+        await values["A"].set("", "before")
     back[0] = 86400
     await values.pop(values["A"].server.replica.master).stop()
     for value in values.values():
-        print(await value.set("after"))
+        print(await value.set("", "after"))
     for value in values.values():
         await value.stop()
 

@@ -137,7 +137,7 @@ async def use(value):
 async def main():
     value = ReplicatedValue("A", "alone.toml", directory="state")
     await value.start()
-    await value.set("x")
+    await value.set("", "x")
     if (child := os.fork()) == 0:
         asyncio.run(use(value))
         unwind(0)
@@ -147,7 +147,7 @@ async def main():
         os.closerange(1, 3)  # A failed test does not wait for it.
         time.sleep(60)
         os._exit(0)
-    await value.set("y")
+    await value.set("", "y")
     await value.stop()
     await value.start()
     async with connect_async(f"127.0.0.1:{value.options.config.server('A').client.port}") as other:

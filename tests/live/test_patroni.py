@@ -17,12 +17,13 @@ from multipaxos.patroni.config_section import read_section
 
 pytestmark = pytest.mark.live
 
-TOOLS = Path(__file__).parents[2] / "tools" / "patroni"
+ROOT = Path(__file__).parents[2]
 EXIT_MISSING_DEPENDENCY = 3
 
 # The transaction runs only if the key still names the killed primary.
 FAILOVER_PROGRAM = """
-import failover, hosts, yaml
+import yaml
+from tools.patroni import failover, hosts
 from multipaxos.patroni.config_section import read_section
 
 def kill(primary):
@@ -46,7 +47,7 @@ def test_postgresql_fails_over_and_loses_no_committed_row() -> None:
     )
     result = subprocess.run(
         [sys.executable, "-c", program + FAILOVER_PROGRAM],
-        cwd=TOOLS,
+        cwd=ROOT,
         capture_output=True,
         text=True,
         check=False,

@@ -2,6 +2,7 @@
 # ruff: noqa: F811 - fixtures
 
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -196,7 +197,7 @@ def test_operator_sees_a_valkey_and_exports_it_from_a_backup(
     run_cli("valkey", "--name", "copy", "--import", tmp_path / "rdb", *config_option)
 
     report = run_cli("inspect", tmp_path / "backup")
-    assert f"{valkey_name}: snapshot 0.0 MiB, log 0.0 MiB, room for" in report
+    assert re.search(rf"{valkey_name}: snapshot [\d,]+ bytes, log [\d,]+ bytes, room for", report)
     assert start_keeper("--name", "copy").client().get("a") == b"\xff\0"
 
 

@@ -284,7 +284,7 @@ def test_nothing_is_copied_if_the_data_exceeds_the_targets_quota(redis: Any, clu
 
     migration = migrate(redis, cluster)
 
-    assert "but the target has room for 1.0. Raise its quota_mib." in refused.output
+    assert "but the target has room for 1.0 MiB. Raise its quota_mib." in refused.output
     needed = float(migration.output.split("needs about ")[1].split()[0])
     assert needed == pytest.approx(cluster.info()["quota_used_bytes"] / 2**20, rel=0.15)
 

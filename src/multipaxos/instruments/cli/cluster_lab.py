@@ -47,7 +47,7 @@ def run_with_lab(
     """
     with ExitStack() as stack:
         traces = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="multipaxos-lab-")))
-        has_keys = machine_kind != Register.kind  # A register's single value needs no key.
+        has_keys = machine_kind != Register.kind  # A register's value has the empty key.
         children = _LabControlledServers(config, options, traces, has_keys=has_keys)
         stack.callback(children.terminate)
         for uid in config.servers:
@@ -151,7 +151,7 @@ class _LabControlledServers(ChildServers):
     def _set_value(self, uid: str, value: str) -> str:
         # The options for a client that contacts only this server.
         targets = TargetServers.from_config(self._config, REQUEST_TIMEOUT_SECONDS, uid)
-        arguments = value.split(maxsplit=1) if self._has_keys else [value]
+        arguments = value.split(maxsplit=1) if self._has_keys else ["", value]
         started_at = time.monotonic()
         try:
             with targets.open_store() as store:
