@@ -70,7 +70,7 @@ def test_a_key_that_the_switch_renames_still_expires() -> None:
 
 
 def test_a_size_limit_in_a_pipeline_is_not_mistaken_for_the_encoding_of_version_3() -> None:
-    limited = Dictionary().bounded(("RPUSH", "k", "v"), 5000)
+    limited = Dictionary().bounded(("COPY", "a", "b"), 5000)
     assert limited[-1].startswith(BASE64_PREFIX)
 
     assert not has_outdated_encoding(

@@ -429,7 +429,7 @@ async def main(reactor):
         await value.start()
     watch = b.watch()
     await a.set("", "hello")
-    print(await b.get(), (await watch.__anext__()).value, await c.compare_and_set("hello", "bye"))
+    print(await b.get(), (await watch.__anext__()).value, await c.compare_and_set("", "hello", "b"))
     counts = ReplicatedDict(a, "dict/", type=int)
     add = a.atomic(lambda: counts.update(n=counts.get("n", 0) + 1))
     for call in [Deferred.fromCoroutine(add()) for _ in range(5)]:
