@@ -137,7 +137,7 @@ CORRUPTIONS: dict[str, tuple[Callable[[str], str], str]] = {
     "empty": (lambda _: "", "the trace is empty"),
     "cut off": (lambda text: text[:-10], "cut off"),
     "no trace": (lambda _: "hello\n", "not a trace event"),
-    "binary": (lambda text: f"\x00{text}", "not a trace event"),
+    "binary": (lambda text: f"\x01{text}", "not a trace event"),
     "other version": (with_unknown_version, "version 99"),
     "no header": (lambda text: text.partition("\n")[2], "a trace begins with"),
     "unknown kind": (lambda text: text.replace('"sent"', '"shouted"'), "not a kind of event"),

@@ -83,7 +83,7 @@ def test_a_trace_is_saved_as_a_page(tmp_path: Path) -> None:
     "content, expected_error",
     [
         (b"jump\n", "mine.txt, line 1, jump: 'jump' is not a command"),
-        (b"\0" * 1000, r"mine.txt, line 1, \x00\x00\x00"),
+        (b"\1" * 1000, r"mine.txt, line 1, \x01\x01\x01"),
         (b"gr\xf6\n", "mine.txt is not a script: line 1: byte 0xF6 is not UTF-8: save the file as"),
         (b"seed 1\n" * 3000, "mine.txt: a script has at most 2,000 lines, and this one 3,000."),
         (b"x" * 2001, "mine.txt, line 1: a line has at most 2,000 characters."),
@@ -111,13 +111,23 @@ def test_a_script_is_not_overwritten_by_its_page(tmp_path: Path) -> None:
     assert (tmp_path / "mine.txt").read_text(encoding="utf-8") == SCRIPT
 
 
-def test_an_endless_script_file_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_script_file_that_is_too_long_is_refused(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setattr(command, "SCRIPT_LENGTH_MAX", 1000)
+    (tmp_path / "long.txt").write_text("#" * 1001, encoding="utf-8")
 
+    result = run_lab("--script", str(tmp_path / "long.txt"))
+
+    assert result.exit_code == 2
+    assert result.output.endswith("long.txt is not a script: it has more than 1,000 bytes.\n")
+
+
+def test_an_endless_script_file_is_refused() -> None:
     result = run_lab("--script", "/dev/zero")
 
     assert result.exit_code == 2
-    assert result.output == "Error: /dev/zero is not a script: it has more than 1,000 bytes.\n"
+    assert result.output.startswith("Error: /dev/zero is not a script: line 1 has a NUL character")
 
 
 @pytest.mark.parametrize("text", ["", "no trace\n", '{"kind": "trace"}\n', "[" * 100_000])
