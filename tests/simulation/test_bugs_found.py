@@ -47,6 +47,22 @@ def find_violation(plan: RunPlan) -> tuple[InvariantViolation, float] | None:
     return None
 
 
+def test_a_read_that_gets_a_new_timestamp_is_recognized_in_its_link() -> None:
+    """In this run, the time of day jumps while an XINFO waits to be proposed."""
+    plan = RunPlan(
+        seed=6,
+        master=True,
+        seconds=2.0,
+        faults="rough",
+        state="dictionary",
+        focus="groups",
+        founded=True,
+        rate=100.0,
+    )
+
+    assert find_violation(plan) is None
+
+
 MACHINE_INDEPENDENT_BUGS = (
     "retry-without-id",
     "read-from-anybody",

@@ -40,6 +40,7 @@ from multipaxos.instruments.invariants.results import results_equal
 from multipaxos.instruments.invariants.specification import rules
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.charter import MULTIPAXOS, apply_charter_command
+from multipaxos.machines.declaring.command_parser import NOW_KEYWORD
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, State, StateMachine, apply_safely
 from multipaxos.machines.texts import bytes_of
@@ -197,7 +198,7 @@ class ServiceRefinementChecker(RefinementChecker):
         self.learn(server, parent)
         if not self.model.machine.is_read(command):
             return
-        if is_covered or _contains_read(parent.content, command):
+        if is_covered or _contains_read(self.model.machine, parent.content, command):
             return
         self.action = server, number, "reads alone", NONE
         self.trusted_until = called_at
@@ -414,16 +415,21 @@ def _link_commands(link: Link) -> list[Command]:
     return [update.command for update in updates_in(link)]
 
 
-def _contains_read(link: Link, read: Command) -> bool:
+def _contains_read(machine: StateMachine, link: Link, read: Command) -> bool:
     """Return whether *link* holds all commands of *read*, possibly in a coalesced request."""
     contained = {
-        _as_bytes(command)
+        _normal_form(machine, command)
         for request in _link_commands(link)
         for command in commands_of(request) or (request,)
     }
-    return contained.issuperset(map(_as_bytes, commands_of(read) or (read,)))
+    return all(
+        _normal_form(machine, command) in contained for command in commands_of(read) or (read,)
+    )
 
 
-def _as_bytes(command: Command) -> tuple[bytes, ...]:
+def _normal_form(machine: StateMachine, command: Command) -> tuple[bytes, ...]:
+    # A server refreshes the timestamp of a command that has waited to be proposed.
+    if NOW_KEYWORD in command:
+        command = machine.dated(command, 0)
     # A server that does not know the cluster's version yet proposes binary data in an older form.
     return tuple(map(bytes_of, command))
