@@ -114,7 +114,7 @@ class ReadsFromAnybody(BaseReplicatedValue):
     plan={"focus": "applying", "founded": True, "seconds": 4.0, "rate": 30.0, "clients": 5},
     bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1, "slow": 1},
     unexplored=SPEED_STRATEGIES,
-    shortest={LINEARIZABLE: (7, 1_148)},
+    shortest={LINEARIZABLE: (7, 1_166)},
 )
 class ReadsBeforeApplying(BaseReplicatedValue):
     """
