@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 from typing import TypeVar, cast
 
-from spec.rules import NONE, ONE, Link, Quorum, Read, Renewal, Server, World, lease_end
+from spec.rules import NONE, ONE, Link, Quorum, Read, Renewal, Server, Vouch, World, lease_end
 
 from composable_paxos import ProposalID
 from multipaxos.chain.settings import Settings
@@ -97,7 +97,7 @@ def is_founded(world: World) -> bool:
             s.saved == s.known == root
             and s.promised == s.accepted == NONE
             and not (s.early_votes or s.numbers or s.rounds or s.used_one or s.proposed)
-            and not (s.asked or s.granted)
+            and not (s.asked or s.granted or s.vouches)
             and s.life in s.lives
             and s.run.uid == s.uid
             and s.run.is_named
@@ -435,6 +435,37 @@ def reads_are_fresh(
 ) -> bool:
     """A local read misses no decided link that matters to it and was proposed before the call."""
     world.read(s, p, read, called_at, r)
+    return not any(
+        v.is_decided and v.place > p.place and v.sent_at < called_at and v.changes(read)
+        for v in every(Link)
+    )
+
+
+# -- reads without a clock -------------------------------------------------------------------------
+
+
+def vouches_are_true(_: World) -> bool:
+    """In the instances that a vouch covers, its life has promised only afterwards."""
+    return all(
+        p.promised_at(s, b) >= w.at
+        for p in every(Link)
+        for s, b, _, _ in p.promises
+        for w in s.vouches
+        if w.life == p.charter.life_of(s) and w.since <= p.place
+    )
+
+
+def vouched_reads_are_fresh(
+    world: World,
+    s: Server,
+    p: Link,
+    read: Read,
+    called_at: float,
+    quorum: Quorum,
+    vouch: dict[Server, Vouch],
+) -> bool:
+    """A read with vouches misses no such link either, whenever any lease ends."""
+    world.read_vouched(s, p, read, called_at, quorum, vouch)
     return not any(
         v.is_decided and v.place > p.place and v.sent_at < called_at and v.changes(read)
         for v in every(Link)

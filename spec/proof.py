@@ -60,6 +60,8 @@ ARGUMENT = {
     "renewed_tenure": "places_count_links renewals_keep_rivals_out terms_end_with_a_link",
     "one_reader": "tenure renewed_tenure agreement disks_are_true masters_number",
     "reads_are_fresh": "tenure renewed_tenure one_path",
+    "vouches_are_true": "promise_kept",
+    "vouched_reads_are_fresh": "terms_end_with_a_link rivals_need_promises vouches_are_true",
 }
 """
 Each claim, and the facts that its proof uses; spare ones would distract the solver.
@@ -79,12 +81,16 @@ FROM_PARENTS = {("decide", "terms_end_with_a_link")}
 """Here the solver is told for which links to use the invariant. It gets lost among all of them."""
 
 LEMMAS = ("chosen_was_asked_for", "one_child", "renewals_keep_rivals_out", "renewed_tenure")
-THEOREMS = ("one_reader", "reads_are_fresh")
+THEOREMS = ("one_reader", "reads_are_fresh", "vouched_reads_are_fresh")
 """These and the lemmas follow from other claims in any one state. The rest are invariants."""
 INVARIANTS = tuple(name for name in ARGUMENT if name not in (*LEMMAS, *THEOREMS))
 CLOCKS = ("master_stops_in_time", "rival_waits_long_enough")
 
-CLAIMED_OF = {"trust": "one_reader", "read": "reads_are_fresh"}
+CLAIMED_OF = {
+    "trust": "one_reader",
+    "read": "reads_are_fresh",
+    "read_vouched": "vouched_reads_are_fresh",
+}
 """These steps change nothing, so their rules are needed for a theorem, not for an invariant."""
 
 SMALL_WORLDS = ((1, 2, 3), (1, 3, 3), (2, 3, 3), (1, 4, 2), (2, 4, 2))
@@ -190,7 +196,7 @@ def is_proved(facts: Sequence[Formula], work: int = WORK) -> bool:
 @cache
 def small_world(servers: int, links: int, numbers: int) -> Specification:
     """Return the specification of a world in which the solver can search for models."""
-    sizes = {"Server": servers, "Link": links, "ProposalID": numbers, "Renewal": 1}
+    sizes = {"Server": servers, "Link": links, "ProposalID": numbers, "Renewal": 1, "Vouch": 1}
     return Specification({**sizes, "Quorum": servers, "Life": 2, "Run": servers + 1})
 
 

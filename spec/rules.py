@@ -65,6 +65,14 @@ RULES = {
     "true-grants": "a grant counts only for its own renewal",
     "own-renewal": "a master that has promised a rival trusts no renewal from before",
     "same-term": "a master stops trusting a renewal when it proposes a change of members",
+    # Reads without a clock.
+    "honest-vouch": "a vouch names its server's life, and no link that it has promised in",
+    "vouch-quorum": "a read needs a quorum of vouches, like a decision",
+    "true-vouches": "a vouch counts only for the server that has made it",
+    "vouch-of-member": "a vouch counts only from the life that the chain names",
+    "vouch-covers-link": "a vouch counts only if it covers the master's instance",
+    "vouch-after-call": "a vouch counts only for reads that were called before it",
+    "keep-term": "a read waits for a hand-over or a change of members in flight",
 }
 
 NONE = LOWEST
@@ -159,11 +167,21 @@ class Renewal:
 
 
 @dataclass(eq=False, kw_only=True)
+class Vouch:
+    """A statement: until the time *at*, this *life* has promised nothing from a link on."""
+
+    life: Life
+    since: int  # It covers the instances behind the links from this place on.
+    at: float
+
+
+@dataclass(eq=False, kw_only=True)
 class Server:
     """A server. It votes in the instance behind *saved*, but may know of later links."""
 
     uid: PeerID
     lives: set[Life] = field(default_factory=set)  # All that it ever had.
+    vouches: set[Vouch] = field(default_factory=set)  # All that it ever made.
 
     # Its disk.
     life: Life
@@ -234,6 +252,7 @@ class World(ABC):
                 if s.saved.is_in_term_of(r.link)
             ),
         )
+        assert all(s.saved.promised_at(s, b) >= w.at for w in s.vouches)  # They are in the past.
         if b.uid != s.uid:
             s.asked = set()
         s.promised = b
@@ -399,6 +418,34 @@ class World(ABC):
     def _back(self, s: Server, r: Renewal) -> None:
         self.require("members-only", s.is_member(r.link))
         self.require("no-rival-yet", s.promised_in.place < r.link.place)
+
+    # -- reads without a clock: no server compares these times -------------------------------------
+
+    def vouch(self, s: Server, w: Vouch) -> None:
+        """Say what a grant says, but undertake nothing. This saves nothing."""
+        self.require("honest-vouch", w.life == s.life and s.promised_in.place < w.since)
+        s.vouches.add(w)
+
+    def read_vouched(
+        self,
+        s: Server,
+        p: Link,
+        read: Read,
+        called_at: float,
+        quorum: Quorum,
+        vouch: dict[Server, Vouch],
+    ) -> None:
+        """Answer *read* with the state after *p*. Each of *quorum* has made that *vouch*."""
+        self.require("known", s.knows(p))
+        self.require("own-office", p.office == s.run)
+        self.require("vouch-quorum", p.charter.is_accept_quorum(quorum))
+        self.require("true-vouches", all(vouch[t] in t.vouches for t in quorum))
+        self.require("vouch-of-member", all(vouch[t].life == p.charter.life_of(t) for t in quorum))
+        self.require("vouch-covers-link", all(vouch[t].since <= p.place for t in quorum))
+        self.require("vouch-after-call", all(vouch[t].at >= called_at for t in quorum))
+        in_flight = {v for v in p.descendants() if v in s.proposed and v.sent_at < called_at}
+        self.require("keep-term", all(v.is_in_term_of(p) for v in in_flight))
+        self.require("wait-for-own-links", not any(v.changes(read) for v in in_flight))
 
     # -- disks and faults --------------------------------------------------------------------------
 

@@ -257,15 +257,16 @@ def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
     ]
 
 
-def test_only_a_chosen_outcome_is_sent_back() -> None:
+def test_without_the_strategy_for_reads_a_local_read_is_confirmed_by_a_link() -> None:
+    server = ManualReplica()
+    outcome = Chosen(link=0, result="x")
     local_read = LocalRead(
-        update=read_update(),
-        origin="C",
-        outcome=Refused(reason="no"),
-        lease=Timer.LEASE_LEFT,
+        update=read_update(), origin="C", outcome=outcome, lease=Timer.LEASE_LEFT
     )
 
-    assert ManualReplica().release_read(local_read) == Outbox()
+    server.replica.confirm_reads([local_read])
+
+    assert server.replica.paxos.wish == link_with_updates(read_update())
 
 
 def test_a_read_whose_lease_ended_is_queued_again() -> None:

@@ -38,6 +38,7 @@ from multipaxos.chain.links import (
 from multipaxos.chain.messages import (
     CORE_MESSAGES,
     Answered,
+    AskVouch,
     CatchUp,
     Decided,
     Envelope,
@@ -45,6 +46,7 @@ from multipaxos.chain.messages import (
     IAmAt,
     OtherChain,
     Sync,
+    Vouch,
     WhereAreYou,
     snake_name,
 )
@@ -165,6 +167,12 @@ WIRE_EXAMPLES = [
         Answered(request_id=RequestID("c1", 8), link=4, result="x"),
         "answered",
         '"client":"c1","sequence":8,"at":4,"result":"x"',
+    ),
+    (AskVouch(round_id="9e"), "ask_vouch", '"round_id":"9e"'),
+    (
+        Vouch(birth="4f1c", no_promise_since=3, round_id="9e"),
+        "vouch",
+        '"birth":"4f1c","no_promise_since":3,"round_id":"9e"',
     ),
     (WhereAreYou(birth="4f1c"), "where_are_you", '"birth":"4f1c"'),
     (

@@ -45,7 +45,7 @@ def test_the_built_in_cluster_has_one_to_nine_servers(servers: int) -> None:
 
 
 def test_the_built_in_settings_pass_the_checks_of_a_file(tmp_path: Path) -> None:
-    lines = [f"{field.name} = {field.default}" for field in fields(Settings)]
+    lines = [f"{field.name} = {str(field.default).lower()}" for field in fields(Settings)]
     path = write_config(tmp_path, "\n".join([CLUSTER_LINE, SERVER_A, "[settings]", *lines]))
 
     assert load_config(path).settings == Settings()

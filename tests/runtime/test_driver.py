@@ -118,7 +118,7 @@ class DriverHarness:
         self.clock = SimulatedClock(self.time, origin_seconds=100.0, gate=PauseGate())
         self.replica = ScriptedReplica(
             membership=Membership(cluster="test", uid="A", servers=("A", "B", "C")),
-            settings=Settings(),
+            settings=Settings(lease_reads=True),
             machine=Register(),
             state=DurableState(birth="b", instance=1),
             rng=Random(0),

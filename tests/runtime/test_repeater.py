@@ -6,6 +6,7 @@ import pytest
 from harness.virtual.cluster import Cluster
 
 from multipaxos.runtime.codec.envelopes import decode_envelope
+from multipaxos.runtime.peers.repeater import Repeater
 
 LONG_VALUE = "x" * 2000
 
@@ -32,7 +33,8 @@ class DatagramCluster(Cluster):
                 self.repeated[type(envelope.message).__name__] += 1
             messenger.repeat(payload, envelope)
 
-        server._repeater._send = count_and_repeat  # noqa: SLF001
+        server._repeater = Repeater(server.replica, server.clock, count_and_repeat)  # noqa: SLF001
+        messenger.on_repeatable = server._repeater.add  # noqa: SLF001
 
     def _send_datagram(self, datagram, receiver, _address):
         envelope = decode_envelope(datagram)
@@ -74,7 +76,10 @@ class DatagramCluster(Cluster):
         ("follower", "INCR n", ["Forward"]),
         ("follower", "INCR n", ["Accept"]),
         ("follower", "INCR n", ["Accepted", "Accepted"]),
+        ("follower", "GET k", ["Vouch"]),
         ("follower", "GET k", ["Answered"]),
+        ("master", "GET k", ["AskVouch"]),
+        ("master", "GET k", ["Vouch"]),
     ],
 )
 def test_a_lost_datagram_delays_a_request_briefly(role, command, lost):

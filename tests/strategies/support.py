@@ -1,6 +1,7 @@
 """Helpers that start and inspect simulated clusters, for tests of strategies."""
 
 from collections import Counter
+from typing import Any
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import Chosen
@@ -65,10 +66,15 @@ def master_of(cluster: SimulatedCluster) -> PeerID:
 
 
 def cluster_with_master(
-    seed: int = 0, servers: str = "ABC", strategies: tuple[str, ...] = STRATEGIES_WITH_MASTER
+    seed: int = 0,
+    servers: str = "ABC",
+    strategies: tuple[str, ...] = STRATEGIES_WITH_MASTER,
+    **options: Any,
 ) -> tuple[SimulatedCluster, PeerID]:
     """Start a cluster, and run it until it has a master."""
-    cluster = SimulatedCluster(tuple(servers), seed=seed, strategies=strategies, founded=True)
+    cluster = SimulatedCluster(
+        tuple(servers), seed=seed, strategies=strategies, founded=True, **options
+    )
     cluster.start()
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=5.0)
     return cluster, master_of(cluster)

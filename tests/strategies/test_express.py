@@ -52,6 +52,7 @@ FAST_PATH_ATTRIBUTES |= {
     "_cached_vote",
     "_may_stay_on_fast_path",
     "take_outbox",
+    "take_outbox_at_once",
     "roles",
 }
 """What the reference lacks: the fast path's state, and what this test and the checkers patch."""
@@ -89,6 +90,10 @@ def copy_attributes(source: object) -> dict[str, Any]:
             vars(copies[name]).update(copy_attributes(value))
         elif name == "_early_voters":
             copies[name] = {link: dict(voters) for link, voters in value.items()}
+        elif name == "read_rounds":
+            copies[name] = {
+                key: replace(each, vouches=dict(each.vouches)) for key, each in value.items()
+            }
         elif isinstance(value, ExpiryIndex):
             copies[name] = deepcopy(value)
         elif isinstance(value, MUTABLE_TYPES):
@@ -148,6 +153,7 @@ class DifferentialDriver(Driver):
         self.reference = copy_without_fast_path(replica)
         self.event: tuple[Callable[..., None], tuple[Any, ...]]
         replica.take_outbox = self.take_outbox  # type: ignore[method-assign]
+        replica.take_outbox_at_once = self.take_outbox_at_once  # type: ignore[method-assign]
         self.buffered: list[Envelope] = []
         self.batch_sizes = cycle((1, 1, 1, 2, 1, 1, 3))
 
@@ -178,6 +184,15 @@ class DifferentialDriver(Driver):
             for timer, seconds in changes
             if seconds is not None or timer in self._deadlines
         ]
+
+    def take_outbox_at_once(self) -> Outbox:
+        """Check that a step between events needs no save, and keeps the fast path's conditions."""
+        express: Any = self.replica
+        outbox = type(express).take_outbox_at_once(express)
+        assert express.durable == self.reference.durable
+        assert express._fast_path_id == express._fast_path_id_if_steady()  # noqa: SLF001
+        self.reference = copy_without_fast_path(express)
+        return outbox
 
     def take_outbox(self) -> Outbox:
         """Return the replica's outbox, after asserting that the reference behaves identically."""

@@ -377,6 +377,7 @@ def test_an_idle_cluster_writes_nothing(servers: str, down: int) -> None:
 
     cluster.run_for(20)
     read = cluster.submit(uid, ("GET",))
+    cluster.run_for(0.1)
 
     assert result_of(read) is None
     assert trace_events(cluster, "saved", since=since) == trace_events(cluster, "lease ended") == []

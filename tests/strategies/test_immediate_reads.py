@@ -11,6 +11,7 @@ from typing_extensions import override
 from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.effects import AppliedCommands, Changes, Outbox
 from multipaxos.chain.links import DecidedLink
+from multipaxos.chain.settings import Settings
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.machines.execution.pipelined import PipelinedMachine
@@ -35,7 +36,7 @@ def run_with_read_checks(seed: int, faults: str) -> Counter[str]:
     plan = RunPlan(
         seed=seed, faults=faults, master=True, state="dictionary", founded=True, seconds=4, rate=20
     )
-    run = with_slow_disks(RandomRun(plan))
+    run = with_slow_disks(RandomRun(replace(plan, settings=Settings(lease_reads=True))))
     cluster = run.cluster
     counts = Counter[str]()
     step = cluster.time.step

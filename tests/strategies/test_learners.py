@@ -255,14 +255,14 @@ def await_result(cluster: SimulatedCluster, call: ClientCall) -> object:
 
 def test_a_read_at_the_master_waits_for_a_write_that_a_follower_has_answered() -> None:
     cluster = cluster_with_write_unknown_to_master()
+    cluster.run_for(ROUND_TRIP_SECONDS)  # The votes are lost.
+    cluster.heal()
 
     read = cluster.submit("A", ("GET", "k"))
     other = cluster.submit("A", ("GET", "other"))
     cluster.run_for(0.1)
-    answered = read.answered, other.answered
-    cluster.heal()
 
-    assert answered == (False, True)
+    assert (read.answered, other.answered) == (False, True)
     assert await_result(cluster, read) == "new"
 
 

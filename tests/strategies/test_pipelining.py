@@ -370,10 +370,10 @@ def test_a_follower_reads_and_writes_in_one_round_trip() -> None:
     written = cluster.submit("B", ("SET", "j", "v"))
     submit_increments(cluster, master, 20)
 
-    assert max_latency([master_read]) == 0
+    assert max_latency([master_read]) == pytest.approx(ROUND_TRIP_SECONDS)
     assert max_latency([follower_read]) == pytest.approx(ROUND_TRIP_SECONDS)
     assert max_latency([written]) < 1.1 * ROUND_TRIP_SECONDS
-    assert max_latency([conflicting_read]) < ROUND_TRIP_SECONDS
+    assert max_latency([conflicting_read]) < 2 * ROUND_TRIP_SECONDS
     assert result_of(conflicting_read) == "10"
 
 

@@ -1,4 +1,4 @@
-"""Tests of local reads: a master that holds a lease answers reads without a Paxos round."""
+"""Tests of when a master computes a read, and of lease reads. ``test_vouches`` has the default."""
 
 import pytest
 from tests.chain.support import (
@@ -33,12 +33,14 @@ LEASE_TIMER = Timer.LEASE_LEFT
 # The replica's mixins. "resolution" drives Paxos rounds to a decision.
 MASTER_WITH_LOCAL_READS = compose(("reads", "master", "lease", "resolution"))
 VALUE_X = Snapshot(value="x")
+LEASE_READS = Settings(lease_reads=True)
 
 
 def server_with_lease(**arguments: object) -> ManualReplica:
     """Return a server at link 5 that has the value x and holds a lease."""
     state = stored_state(instance=5, snapshot=VALUE_X)
-    server = ManualReplica(LocalReads, **{"state": state, **arguments})  # type: ignore[arg-type]
+    arguments = {"state": state, "settings": LEASE_READS, **arguments}
+    server = ManualReplica(LocalReads, **arguments)  # type: ignore[arg-type]
     server.replica.lease = LEASE_TIMER
     return server
 
@@ -136,7 +138,7 @@ def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
 
 @pytest.mark.parametrize("queue_max", [1, Settings().queue_max])
 def test_too_many_waiting_reads_make_a_server_busy(queue_max: int) -> None:
-    server = server_with_lease(settings=Settings(queue_max=queue_max))
+    server = server_with_lease(settings=Settings(queue_max=queue_max, lease_reads=True))
     server.receive(Prepare(proposal_id=ProposalID(2, "B")))
     for number in range(queue_max):
         server.read(number + 1)
@@ -233,7 +235,7 @@ def test_a_retried_read_of_another_server_is_answered_by_its_link() -> None:
 
 def master_with_pending_read() -> ManualReplica:
     """Return a master with a write of its own in flight and a read that waits for it."""
-    server = ManualReplica(MASTER_WITH_LOCAL_READS)
+    server = ManualReplica(MASTER_WITH_LOCAL_READS, settings=LEASE_READS)
     server.start()
     server.timeout(Timer.ELECTION)
     master_link = server.replica.paxos.wish
@@ -252,7 +254,7 @@ def master_with_pending_read() -> ManualReplica:
 
 
 def test_a_master_reads_without_a_message() -> None:
-    cluster, master = cluster_with_master()
+    cluster, master = cluster_with_master(settings=LEASE_READS)
     cluster.submit(master, ("SET", "x"))
     cluster.run_for(0.2)
     since = cluster.time.now
@@ -265,7 +267,7 @@ def test_a_master_reads_without_a_message() -> None:
 
 
 def test_a_read_at_another_server_is_answered_by_the_master() -> None:
-    cluster, master = cluster_with_master()
+    cluster, master = cluster_with_master(settings=LEASE_READS)
     cluster.submit(master, ("SET", "x"))
     cluster.run_for(0.2)
     since = cluster.time.now
@@ -280,7 +282,7 @@ def test_a_read_at_another_server_is_answered_by_the_master() -> None:
 @pytest.mark.no_coverage
 def test_a_master_paused_between_reading_and_answering_does_not_answer() -> None:
     """The lease expires during the pause, and a new master overwrites the value."""
-    cluster, master = cluster_with_master()
+    cluster, master = cluster_with_master(settings=LEASE_READS)
     (other, _) = other_uids(cluster, master)
     cluster.submit(master, ("SET", "old"))
     cluster.run_for(0.5)
@@ -301,7 +303,7 @@ def test_a_master_paused_between_reading_and_answering_does_not_answer() -> None
 
 @pytest.mark.no_coverage
 def test_reads_and_writes_are_linearizable_across_a_change_of_masters() -> None:
-    cluster, master = cluster_with_master()
+    cluster, master = cluster_with_master(settings=LEASE_READS)
     calls = []
     for step in range(60):
         if step == 20:

@@ -1,15 +1,16 @@
-"""A base class of the replica, with the hooks for leadership, forwarding and lease reads."""
+"""A base class of the replica, with the hooks for leadership, forwarding and local reads."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Any, TypeVar
 
 from composable_paxos import PeerID
-from multipaxos.chain.effects import LocalRead, Timer
+from multipaxos.chain.effects import LocalRead, Outbox, Timer
 from multipaxos.chain.events import EventKind
-from multipaxos.chain.links import Chosen, Link
-from multipaxos.chain.messages import Answered, Envelope, Forward
-from multipaxos.chain.request_queue import RequestQueue
+from multipaxos.chain.links import Chosen, Link, Update
+from multipaxos.chain.messages import Answered, AskVouch, Envelope, Forward, Vouch
+from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
+from multipaxos.chain.request_queue import Request, RequestQueue
 from multipaxos.machines.charter import admitted_by
 from multipaxos.machines.state_machine import Command, Result
 
@@ -25,6 +26,15 @@ class LeaderHooks(RequestQueue):
         """The timer that runs while this server may serve reads locally; None if it may not."""
         self.renewed_at = 0.0
         """When this server last took part in a lease renewal by heartbeat."""
+        self.peers_without_vouches: frozenset[PeerID] = frozenset()
+        """The servers that run release 0.14.0 or earlier. The runtime sets it."""
+        self._no_promise_since = self.instance
+        """This server has made no promise in any finished instance from this link on."""
+
+    @property
+    def is_elected(self) -> bool:
+        """Whether this server is master through a bid that it has made since its last start."""
+        return False
 
     def leader(self) -> PeerID | None:
         """
@@ -87,6 +97,36 @@ class LeaderHooks(RequestQueue):
     def leader_is_late(self, uid: PeerID) -> None:
         """Note that the leader *uid* has not put forwarded updates into the chain in time."""
 
+    # -- vouching ----------------------------------------------------------------------------------
+
+    @property
+    def uses_vouches(self) -> bool:
+        """Whether vouches confirm reads: the chain lists its members, and they all can vouch."""
+        return (
+            not self.settings.lease_reads
+            and self.snapshot.charter is not None
+            and self.peers_without_vouches.isdisjoint(self.peers)
+        )
+
+    @property
+    def _has_promised_in_instance(self) -> bool:
+        """Whether this server has promised in this instance. The master's number needs none."""
+        return self.paxos.state.promised_id.number >= LOWEST_ORDINARY_NUMBER
+
+    def vouch(self, *, round_id: str = "", reads: tuple[Update, ...] = ()) -> Vouch:
+        """Return the link from which on this server has promised nothing, saved or not."""
+        since = self.instance + 1 if self._has_promised_in_instance else self._no_promise_since
+        return Vouch(birth=self.birth, no_promise_since=since, round_id=round_id, reads=reads)
+
+    def receive_ask_vouch(self, envelope: Envelope, message: AskVouch) -> None:
+        """Reply with a vouch. It only states a fact, and the master decides whether it counts."""
+        self.send(envelope.sender, self.vouch(round_id=message.round_id))
+
+    def receive_vouch(self, envelope: Envelope, message: Vouch) -> None:
+        """Handle the reads that *message* carries like any forwarded updates."""
+        if message.reads:
+            self.receive_forward(envelope, Forward(updates=message.reads))
+
     # -- leases and local reads --------------------------------------------------------------------
 
     def _start_next_lease_timer(self) -> Timer:
@@ -136,25 +176,57 @@ class LeaderHooks(RequestQueue):
         """Return the time until the next key expires; negative if its removal is overdue."""
         return inf
 
-    def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:  # noqa: ARG002
-        """
-        Return the results of the reads in *commands* that can be served now; none by default.
-
-        It changes nothing. The caller must check that :attr:`lease` still runs afterwards.
-        """
-        return {}
+    def confirm_reads(self, reads: Sequence[LocalRead]) -> None:
+        """Confirm *reads* without a clock. By default, queue them for a link."""
+        for read in reads:
+            RequestQueue.take_update(self, read.update, origin=read.origin)
+        self.propose_next()
 
     def release_read(self, read: LocalRead) -> None:
-        """Answer *read*: the lease still ran after its value was read."""
+        """Answer *read*, which a quorum or the lease has confirmed."""
         request_id = read.update.request_id
         outcome = read.outcome
         if read.origin == self.uid:
             self.answer(request_id, outcome)
-        elif isinstance(outcome, Chosen) and self.lists(read.origin):  # Only members may get data.
+        elif self.lists(read.origin):  # Only members may get data.
             answered = Answered(request_id=request_id, link=outcome.link, result=outcome.result)
             self.send(read.origin, answered)
 
     def retry_read(self, read: LocalRead) -> None:
-        """Start *read* over: the lease ended before the read could be answered."""
+        """Start *read* over: it could not be confirmed."""
         self.take_update(read.update, origin=read.origin)
         self.propose_next()
+
+    # -- between events ----------------------------------------------------------------------------
+    #
+    # The driver calls these methods even while the last event's save is running. So they must not
+    # vote, propose or learn, and may only send what is true whether or not that save succeeds.
+
+    def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:  # noqa: ARG002
+        """
+        Return the results of the reads in *commands* that can be served now; none by default.
+
+        It changes nothing. The caller must confirm the results, by vouches or by the lease.
+        """
+        return {}
+
+    def take_reads_at_once(self, requests: Sequence[Request]) -> Sequence[Request]:
+        """Begin the reads in *requests* that need no event; return the others, by default all."""
+        return requests
+
+    def receive_at_once(self, envelope: Envelope) -> Envelope | None:
+        """Handle one of this chain's READ_MESSAGES; return what is left of it for an event."""
+        message = envelope.message
+        if type(message) is AskVouch:
+            self.receive_ask_vouch(envelope, message)
+        elif type(message) is Answered:
+            self.receive_answered(message)
+        else:
+            return envelope
+        return None
+
+    def take_outbox_at_once(self) -> Outbox:
+        """Return the effects of these methods, which include no save, and forget them."""
+        outbox = self.outbox
+        self.outbox = Outbox()
+        return outbox

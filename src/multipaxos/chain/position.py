@@ -206,6 +206,10 @@ class ChainPosition:
         rules = None if charter is None else charter.rules
         return self.choose_quorums(self.voters, rules)
 
+    def _members_since(self) -> int:
+        """Return the link of the last change to the charter."""
+        return 0 if self.snapshot.charter is None else self.snapshot.charter.since
+
     def lists(self, uid: PeerID) -> bool:
         """Return whether *uid* is a member or is about to join, and so may get the chain's data."""
         charter = self.snapshot.charter
@@ -352,7 +356,7 @@ class ChainPosition:
             self.outbox.answers += (Answer(request_id, outcome),)
 
     def read_locally(self, read: LocalRead) -> None:
-        """Have the driver answer *read* from the local state, if the master's lease still holds."""
+        """Have the driver answer *read* from the local state, once that is confirmed."""
         self.outbox.reads += (read,)
 
     def tell_charter(self) -> None:

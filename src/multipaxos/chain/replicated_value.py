@@ -409,6 +409,8 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         """
         is_first = self.instance == 0
         is_reconfigured = snapshot.charter is not self.snapshot.charter
+        if self._has_promised_in_instance:
+            self._no_promise_since = self.instance + 1
         self.instance = instance
         self.snapshot = snapshot
         if is_first or is_reconfigured:

@@ -91,6 +91,8 @@ class TlsTable(Table):
 def _setting_type(name: str, kind: object) -> Any:
     if kind is int:
         return Count
+    if kind is bool:
+        return Flag
     return RateError if name == "clock_rate_error" else Seconds
 
 

@@ -8,6 +8,7 @@ derive the same keys, so the derivation must never change.
 """
 
 import hmac
+import json
 import os
 
 from multipaxos.configuration import cluster_key
@@ -54,7 +55,9 @@ def write_files(settings: JoinSettings, local_entry: Entry | None) -> None:
     if len(entries) == 1 and settings.is_local_only:
         table = SINGLE_SERVER_SETTINGS | table
     if table:
-        text += "\n[settings]\n" + "".join(f"{key} = {value}\n" for key, value in table.items())
+        # TOML writes numbers, true and false as JSON does.
+        lines = (f"{key} = {json.dumps(value)}\n" for key, value in table.items())
+        text += "\n[settings]\n" + "".join(lines)
     # Servers prefer the last key of the file.
     keys = [_cluster_key(secret) for secret in reversed(settings.secrets)]
     key_file = cluster_key.format_key_file(keys, advice="join derives it from the secret.")

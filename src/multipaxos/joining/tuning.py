@@ -1,8 +1,8 @@
 """
 Parses and validates the settings ("tuning") of the server that ``multipaxos.join`` starts.
 
-They are the keys of the configuration file's table ``[settings]``, plus ``lease_reads`` (whether
-the master may serve reads under its lease) and ``transport`` (how the servers reach each other).
+They are the keys of the configuration file's table ``[settings]``, plus ``transport`` (how the
+servers reach each other).
 """
 
 import json
@@ -16,14 +16,11 @@ from msgspec import defstruct
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import read_settings_table
 from multipaxos.configuration.schema import SettingsTable, Transport
-from multipaxos.configuration.toml_values import Flag, read_table
+from multipaxos.configuration.toml_values import read_table
 
-LEASE_READS = "lease_reads"
 TRANSPORT = "transport"
 _TuningTable: Any = defstruct(
-    "_TuningTable",
-    [(LEASE_READS, Flag, True), (TRANSPORT, Transport, "auto")],
-    bases=(SettingsTable,),
+    "_TuningTable", [(TRANSPORT, Transport, "auto")], bases=(SettingsTable,)
 )
 
 
@@ -32,7 +29,7 @@ def read_tuning(argument: object, source_name: str) -> dict[str, float | str]:
     table = _parse(argument) if isinstance(argument, str) else argument
     if not (isinstance(table, Mapping) and all(isinstance(key, str) for key in table)):
         raise ConfigError(
-            f'{source_name} must be a dict, or a string like "lease_seconds=2, lease_reads=false" '
+            f'{source_name} must be a dict, or a string like "lease_seconds=2, lease_reads=true" '
             f"in which each value is a plain number, true or false, not {argument!r}"
         )
     try:
@@ -45,7 +42,7 @@ def read_tuning(argument: object, source_name: str) -> dict[str, float | str]:
 
 def config_file_settings(tuning: Mapping[str, float | str]) -> dict[str, float | str]:
     """Return the part of *tuning* that belongs in the configuration file."""
-    return {key: value for key, value in tuning.items() if key not in (LEASE_READS, TRANSPORT)}
+    return {key: value for key, value in tuning.items() if key != TRANSPORT}
 
 
 def _parse(text: str) -> object:

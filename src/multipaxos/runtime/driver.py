@@ -19,12 +19,14 @@ from typing import Protocol, TypeVar, TypeVarTuple
 from multipaxos.chain.effects import Answer, LocalRead, Outbox, Save, Timer
 from multipaxos.chain.events import Event
 from multipaxos.chain.links import Chosen, RequestID, has_large_request
-from multipaxos.chain.messages import Envelope
+from multipaxos.chain.messages import READ_MESSAGES, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.request_queue import Request
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.ports import Clock, DriverHost, Messenger, SaveWorker, Storage, StorageError
 from multipaxos.runtime.rollback_detection import RollbackDetector
 
+R = TypeVar("R")
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
@@ -37,7 +39,7 @@ event loop, which costs less processor time.
 """
 SLOW_SAVE_WITH_READS_SECONDS = 0.0015
 """
-The threshold that replaces SLOW_SAVE_SECONDS if the server has answered reads since its last save.
+The threshold that replaces SLOW_SAVE_SECONDS if the server has handled reads since its last save.
 
 It is lower because a save that runs in the event loop delays reads.
 """
@@ -151,6 +153,9 @@ class Driver:
     - A large save that records no newly decided entry.
     - The save of a large or slow entry that was known to be decided before the current event.
 
+    Reads and their messages need no save. So the protocol handles most of them *at once*, between
+    events, and they do not wait in the backlog.
+
     Events also wait in the backlog before the protocol starts. Meanwhile *rollback_detector* checks
     with the peers whether this server's disk was rolled back to an earlier state.
     """
@@ -224,20 +229,50 @@ class Driver:
         request. The protocol remembers only recent requests, and uses this number to tell whether
         it may have forgotten an earlier attempt; see :class:`Update`.
         """
+        request = request_id, command, since
         results = self.read_under_lease({request_id: command}) if self.is_busy else {}
         if results:
             outcome = Chosen(link=self.replica.instance - 1, result=results[request_id])
             self._answer(Answer(request_id=request_id, outcome=outcome))
-        else:
+        elif not self.replica.machine.is_read(command) or self.submit_reads([request]):
             self.run(self.replica.propose_update, request_id, command, since)
+
+    def submit_reads(self, requests: Sequence[Request]) -> Sequence[Request]:
+        """Begin those reads of local clients that need no event, and return the others."""
+        if self.halted or self.is_starting:
+            return requests
+        return self._run_at_once(self.replica.take_reads_at_once, requests)
 
     def receive(self, *envelopes: Envelope) -> None:
         """
         Handle a batch of incoming messages as one event, with one save.
 
         To the peers, this looks as if the network had delayed the first message until the last
-        arrived. It lets a server with a slow disk keep up.
+        arrived. It lets a server with a slow disk keep up. Messages about reads go first.
         """
+        others = []
+        unfinished = []
+        for envelope in envelopes:
+            if type(envelope.message) not in READ_MESSAGES or not self._is_listening_to(envelope):
+                others.append(envelope)
+            elif rest := self._receive_at_once(envelope):
+                unfinished.append(rest)
+        if others:
+            self._receive_in_event(others)
+        if unfinished:
+            # A separate event keeps these reads from closing the fast path for the other messages.
+            self.run(_for_each, self.replica.receive, unfinished)
+
+    def _is_listening_to(self, envelope: Envelope) -> bool:
+        is_running = not (self.halted or self.is_starting)
+        return is_running and envelope.chain_id == self.replica.chain_id != ""
+
+    def _receive_at_once(self, envelope: Envelope) -> Envelope | None:
+        if self.observer is not None:
+            self.observer.delivered(envelope)
+        return self._run_at_once(self.replica.receive_at_once, envelope)
+
+    def _receive_in_event(self, envelopes: Sequence[Envelope]) -> None:
         if self._saving_outbox is not None:
             if not self._queued_messages:
                 self._backlog.append(self._receive_queued_messages)
@@ -300,15 +335,27 @@ class Driver:
             self.stop_after_exception()
             raise
 
+    def _run_at_once(self, step: Callable[[T], R], argument: T) -> R:
+        """Call *step*, a method of the protocol object that needs no save, even during a save."""
+        self._slow_save_seconds = SLOW_SAVE_WITH_READS_SECONDS
+        started_at = self.replica.now = self.clock.seconds()
+        try:
+            result = step(argument)
+            self._perform_after_save(self.replica.take_outbox_at_once(), started_at)
+        except Exception:
+            self.stop_after_exception()
+            raise
+        return result
+
     def read_under_lease(self, commands: Mapping[T, Command]) -> dict[T, Result]:
         """
-        Return the results of the reads among *commands*, if this server holds the master's lease.
+        Return the results of the reads among *commands*, if this master may read by its lease.
 
         Commands that cannot be answered at once are left out. This method causes no protocol event,
         so it also works during a background save.
         """
         lease = self.replica.lease
-        if lease is None:
+        if lease is None or not self.replica.settings.lease_reads:
             return {}
         self.replica.now = self.clock.seconds()
         results = self.replica.read_at_once(commands)
@@ -438,7 +485,7 @@ class Driver:
         if outbox.changes or outbox.answers or outbox.delayed_answers:
             self._notify_clients(outbox)
         if outbox.reads:
-            self._finish_lease_reads(outbox.reads)
+            self._confirm_reads(outbox.reads)
         if outbox.warning is not None:
             self.host.on_warning(outbox.warning)
         if outbox.halt is not None:
@@ -511,6 +558,12 @@ class Driver:
         if self.replica.is_patient_at(self.clock.seconds()):  # A slow link is being applied.
             return RECHECK_SECONDS
         return self.host.peers_busy_seconds()
+
+    def _confirm_reads(self, reads: Sequence[LocalRead]) -> None:
+        if self.replica.settings.lease_reads:
+            self._finish_lease_reads(reads)
+        else:
+            self.run(self.replica.confirm_reads, reads)
 
     def _finish_lease_reads(self, reads: Sequence[LocalRead]) -> None:
         lease = reads[0].lease
@@ -636,7 +689,7 @@ class Driver:
     def _receive_queued_messages(self) -> None:
         envelopes = self._queued_messages
         self._queued_messages = []
-        self.receive(*envelopes)
+        self._receive_in_event(envelopes)
 
     def _fire_if_unchanged(self, timer: Timer, deadline: float) -> None:
         # While this call waited in the backlog, another event may have restarted or stopped the

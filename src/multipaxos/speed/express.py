@@ -367,13 +367,24 @@ class Express(
     # -- reading between events --------------------------------------------------------------------
 
     @override
+    def take_reads_at_once(self, requests: Sequence[Request]) -> Sequence[Request]:
+        """At a steady follower, forward the reads. They only join the queue, and need no save."""
+        master = self.master
+        if not (master and self.respects_lease and (self._fast_path_id or self.is_steady())):
+            return super().take_reads_at_once(requests)
+        for update in self._register_requests(requests):
+            self.take_update(update, origin=self.uid)
+        self.forward_new(master)
+        return ()
+
+    @override
     def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:
         """
         Return the results of those *commands* that are reads and need not wait.
 
-        While the lease runs, only this server's links are chosen, so the newest state is its own,
-        or the one after the link in flight. A key that this link does not name is the same in both
-        (Linearizable).
+        A confirmation shows that only this server's links were chosen. So the newest state is its
+        own, or the one after the link in flight. A key that this link does not name is the same in
+        both (Linearizable).
         """
         machine = self.machine
         reads = {

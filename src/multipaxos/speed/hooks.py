@@ -65,10 +65,6 @@ class SpeedHooks(BaseReplicatedValue):
     def tag_decided(self, tag: str) -> None:
         """Handle the decision of the link with *tag*. Does nothing by default."""
 
-    def _members_since(self) -> int:
-        """Return the link of the last change to the charter."""
-        return 0 if self.snapshot.charter is None else self.snapshot.charter.since
-
     # -- saving ------------------------------------------------------------------------------------
 
     def save_may_wait(self, saved: DurableState, state: DurableState) -> bool:  # noqa: ARG002 - for strategies

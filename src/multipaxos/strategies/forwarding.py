@@ -15,7 +15,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Link, NewMaster, RequestID, Snapshot, Update, updates_in
-from multipaxos.chain.messages import Answered, Envelope, Forward
+from multipaxos.chain.messages import Answered, Envelope, Forward, Vouch
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.requests import is_script
@@ -251,8 +251,24 @@ class Forwarding(BaseReplicatedValue):
 
     def _send_updates(self, receivers: Sequence[PeerID], updates: Sequence[Update]) -> None:
         for batch in self._split_into_forwards(updates):
-            for uid in receivers:
-                self.send(uid, Forward(updates=batch))
+            for message in self._messages_for(batch):
+                for uid in receivers:
+                    self.send(uid, message)
+
+    def _messages_for(self, updates: tuple[Update, ...]) -> Iterator[Forward | Vouch]:
+        """Send the reads with a vouch, if that and the master's own are enough to confirm them."""
+        is_read = self.machine.is_read
+        reads = tuple(update for update in updates if is_read(update.command))
+        if not (reads and self._may_send_vouch()):
+            yield Forward(updates=updates)
+            return
+        yield self.vouch(reads=reads)
+        if writes := tuple(update for update in updates if not is_read(update.command)):
+            yield Forward(updates=writes)
+
+    def _may_send_vouch(self) -> bool:
+        is_quorum = self.master is not None and self.quorums.have_accepted((self.uid, self.master))
+        return is_quorum and self.is_member and self.uses_vouches
 
     def _split_into_forwards(self, updates: Iterable[Update]) -> Iterator[tuple[Update, ...]]:
         batch: list[Update] = []

@@ -48,8 +48,8 @@ class MasterLease(BaseReplicatedValue):
         """The timer that measures the lease of the pending bid, once that has been sent."""
 
     @property
+    @override
     def is_elected(self) -> bool:
-        """Whether this server is master through a bid that it has made since its last start."""
         master = self.snapshot.master
         return master is not None and master.bid == self._winning_bid_id
 

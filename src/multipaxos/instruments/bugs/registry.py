@@ -15,6 +15,7 @@ TOPICS = {
     "Members and disks": ("restarts", "members", "saving", "group_commit"),
     "Masters and leases": ("mastership", "leases"),
     "Reads, retries and catching up": ("reads", "copies", "requests", "catching_up"),
+    "Reads without a clock": ("vouches",),
     "Pipelining and heartbeats": ("early_votes", "renewals"),
     "Progress": ("progress",),
     "Serving Redis clients": (

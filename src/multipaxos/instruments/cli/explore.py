@@ -89,6 +89,7 @@ def _bound_option(name: str, text: str) -> Callable[[F], F]:
 @_bound_option("links", "Chain: the number of links to decide. Default: 2.")
 @_bound_option("writes", "Chain: the number of writes by clients. Default: 1.")
 @_bound_option("reads", "Chain: the number of reads by clients. Default: 0.")
+@_bound_option("lease-reads", "Chain: 1 lets a master answer reads by its lease. Default: 0.")
 @_bound_option(
     "swaps", "Chain: the number of clients that set a value only if there is none. Default: 0."
 )

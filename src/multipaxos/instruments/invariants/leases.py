@@ -9,6 +9,12 @@ from multipaxos.instruments.invariants.violation import InvariantViolation, serv
 
 ROUNDING_SECONDS = 1e-6
 """The tolerance for rounding when the readings of two clocks are compared."""
+STOPPED_CLOCK_RATE = 1e-6
+"""
+The rate of a simulated clock that stands still. It is above zero, so that timers stay scheduled.
+
+The invariant assumes running clocks, so it says nothing about the lease of such a server.
+"""
 
 
 class LeaseChecker:

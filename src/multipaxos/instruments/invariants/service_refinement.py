@@ -24,7 +24,7 @@ from multipaxos.chain.links import (
     tag_of,
     updates_in,
 )
-from multipaxos.chain.messages import Answered, Envelope, Forward
+from multipaxos.chain.messages import Answered, Envelope, Forward, Vouch
 from multipaxos.instruments.invariants.applied_state import AppliedStateChecker
 from multipaxos.instruments.invariants.cluster import ACCEPTED, ACCEPTED_EARLY, VOTE_EVENTS
 from multipaxos.instruments.invariants.formatting import format_command, format_link
@@ -39,6 +39,7 @@ from multipaxos.instruments.invariants.refinement import (
 from multipaxos.instruments.invariants.results import results_equal
 from multipaxos.instruments.invariants.specification import rules
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.vouches import VouchRecords
 from multipaxos.machines.charter import MULTIPAXOS, apply_charter_command
 from multipaxos.machines.declaring.command_parser import NOW_KEYWORD
 from multipaxos.machines.pipelines import commands_of
@@ -55,8 +56,10 @@ DISK_ROLLBACK_REASON = "an old copy of a disk takes part, which the proof assume
 class ServiceRefinementChecker(RefinementChecker):
     """Checks the steps on one chain. The *model* provides the state after each decided link."""
 
-    CHECKED_ON_SEND = frozenset({Prepare, Accept, AcceptEarly, Answered, RenewLease, LeaseRenewed})
-    CHECKED_ON_DELIVERY = frozenset({Promise, Forward, Answered, RenewLease})
+    CHECKED_ON_SEND = frozenset(
+        {Prepare, Accept, AcceptEarly, Answered, RenewLease, LeaseRenewed, Vouch}
+    )
+    CHECKED_ON_DELIVERY = frozenset({Promise, Forward, Answered, RenewLease, Vouch})
     """The kinds of message that matter when they are sent, and when they are delivered."""
 
     def __init__(
@@ -85,6 +88,9 @@ class ServiceRefinementChecker(RefinementChecker):
         """The lease renewals that each process has requested."""
         self._state_at_renewal_request: dict[rules.Run, rules.Server] = {}
         """The state of each process when it last received a renewal request."""
+        self._vouches = VouchRecords()
+        self.needs_vouches: dict[PeerID, bool] = {}
+        """Whether each server's reads must be confirmed by vouches. If unknown, a lease will do."""
 
     # -- what the servers do -----------------------------------------------------------------------
 
@@ -134,12 +140,13 @@ class ServiceRefinementChecker(RefinementChecker):
         self.on_disk_state(server, state.instance, state.acceptor)
 
     def on_send(self, envelope: Envelope) -> None:
-        """Check a request, the grant of a lease renewal, or the answer to a forwarded read."""
+        """Check a request, a grant, a vouch, or the answer to a forwarded read."""
         uid = envelope.sender
         number = envelope.instance
         message = envelope.message
         is_no_grant = type(message) is LeaseRenewed and not (message.is_granted and message.count)
-        if number <= self.founding.place or message is self._last_sent or is_no_grant:
+        is_repeated = message is self._last_sent and type(message) is not Vouch
+        if number <= self.founding.place or is_repeated or is_no_grant:
             return
         self._last_sent = message  # A broadcast is one step.
         server = self.server(uid)
@@ -152,17 +159,22 @@ class ServiceRefinementChecker(RefinementChecker):
             self.on_propose(server, number, message.proposal_id, message.value)
         elif type(message) is Prepare:
             self.on_prepare(server, number, message.proposal_id)
+        elif type(message) is Vouch:
+            self._on_vouch(server, envelope, message)
         elif isinstance(message, RenewLease | LeaseRenewed):
             self._on_renewal_message(server, number, message)
         elif type(message) is AcceptEarly:
-            # The action describes the step in error messages.
-            self.action = server, message.link, "proposes early", ONE
-            self.learn(server, self.decided_link_before(number))
-            if parent := self._nodes_by_tag.get((message.link - 1, message.after)):
-                self._propose_early(server, self.find_or_add_child(server, parent, message.value))
+            self._on_early_request(server, number, message)
+
+    def _on_early_request(self, server: rules.Server, number: int, message: AcceptEarly) -> None:
+        # The action describes the step in error messages.
+        self.action = server, message.link, "proposes early", ONE
+        self.learn(server, self.decided_link_before(number))
+        if parent := self._nodes_by_tag.get((message.link - 1, message.after)):
+            self._propose_early(server, self.find_or_add_child(server, parent, message.value))
 
     def on_delivery(self, envelope: Envelope) -> None:
-        """Record a promise, a renewal request, a forwarded read, or its answer."""
+        """Record a promise, a renewal request, a vouch, a forwarded read, or its answer."""
         uid = envelope.receiver
         message = envelope.message
         if type(message) is Promise:
@@ -173,6 +185,8 @@ class ServiceRefinementChecker(RefinementChecker):
             # The grant is sent after the event, in which later messages may advance the disk.
             server = self.server(uid)
             self._state_at_renewal_request[server.run] = copy(server)
+        elif type(message) is Vouch:
+            self._vouches.record_delivery(self.server(uid), self.server(envelope.sender), message)
         elif type(message) is Forward:
             for update in message.updates:
                 self._forwarded.setdefault((uid, update.request_id), (update.command, self.now()))
@@ -203,12 +217,61 @@ class ServiceRefinementChecker(RefinementChecker):
         self.action = server, number, "reads alone", NONE
         self.trusted_until = called_at
         try:
-            renewal = self.usable_renewal(server, parent)
-            self.read(server, parent, command, called_at - 4 * ROUNDING_SECONDS, renewal)
+            self._on_local_read(server, parent, command, called_at - 4 * ROUNDING_SECONDS)
         except InvariantViolation as violation:
             violation.explanation += f". The read is {format_command(command)}"
             violation.link = number
             raise
+
+    def _on_local_read(
+        self, server: rules.Server, parent: LinkNode, read: Command, called_at: float
+    ) -> None:
+        vouches = self._vouches.delivered_to(server, parent)
+        vouches[server] = self._make_vouch(server, at=called_at)
+        quorum = frozenset(
+            peer
+            for peer, vouch in vouches.items()
+            if vouch.life == parent.charter.life_of(peer)
+            and vouch.since <= parent.place
+            and self.is_after_call(vouch, called_at)
+        )
+        has_quorum = parent.charter.is_accept_quorum(quorum)
+        if not self.needs_vouches.get(server.uid, has_quorum):
+            self.read(server, parent, read, called_at, self.usable_renewal(server, parent))
+            return
+        # If too few vouches count, present them all, so that the violation names the broken rule.
+        presented = quorum if has_quorum else frozenset(vouches)
+        self.read_vouched(server, parent, read, called_at, presented, vouches)
+
+    def is_after_call(self, vouch: rules.Vouch, called_at: float) -> bool:
+        """Return whether *vouch* was made after a read's call."""
+        return vouch.at >= called_at
+
+    def _on_vouch(self, server: rules.Server, envelope: Envelope, message: Vouch) -> None:
+        self.action = server, message.no_promise_since, "vouches", NONE
+        # The specification assumes a promise behind the founding, where no master reads.
+        since = max(message.no_promise_since - 1, self.founding.place + 1)
+        vouch = self._make_vouch(server, at=self.now(), since=since)
+        self._vouches.record_send(server, message, vouch)
+        for update in message.reads:
+            key = envelope.receiver, update.request_id
+            self._forwarded.setdefault(key, (update.command, self.now()))
+
+    def _make_vouch(
+        self, server: rules.Server, *, at: float, since: int | None = None
+    ) -> rules.Vouch:
+        """
+        Check a vouch of the time *at*. By default, it says all that was true then.
+
+        The master's own vouch is in no message. It shows only in an answer, which may come later.
+        """
+        voucher = copy(server)
+        voucher.promised_in = self._vouches.promised_in(server, before=at) or self.founding
+        if since is None:
+            since = voucher.promised_in.place + 1
+        vouch = rules.Vouch(life=server.life, since=since, at=at)
+        self.vouch(voucher, vouch)
+        return vouch
 
     def _update_incarnation(self, server: rules.Server, state: DurableState) -> None:
         first = self.model.first_link
@@ -228,6 +291,7 @@ class ServiceRefinementChecker(RefinementChecker):
         if ballot.uid == server.uid:
             self.on_prepare(server, number, ballot)
         super().on_promise(server, number, ballot)
+        self._vouches.record_promise(server, self.decided_link_before(number), self.now())
 
     @override
     def on_accept(

@@ -21,13 +21,16 @@ HAND_OVER = "decide a hand-over"  # A leadership transfer.
 NEW_MEMBERS = "decide new members or rules"
 
 FAULTS = "faults"
+VARIETY = "variety"
 SPEC_STEP_PREREQUISITES: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(SPEC_STEPS, ()),
     "propose_as_master": ("master",),
     "trust": ("master",),  # The master begins to rely on its lease.
     "propose_early": ("pipelining",),
     "vote_early": ("pipelining",),
-    "read": ("reads",),
+    "read": ("reads", VARIETY),  # By the lease, which is no default.
+    "vouch": ("reads",),
+    "read_vouched": ("reads",),
     "ask_renewal": ("heartbeats",),  # Of the master's lease.
     "grant_renewal": ("heartbeats",),
     "count_grants": ("heartbeats",),
@@ -36,7 +39,7 @@ SPEC_STEP_PREREQUISITES: Final[Mapping[str, tuple[str, ...]]] = {
     NEW_MEMBERS: (FAULTS,),
     HAND_OVER: ("hand-over", FAULTS),
 }
-"""What a run needs for each step: certain strategies, or injected faults."""
+"""What a run needs for each step: certain strategies, injected faults, or varied settings."""
 
 
 class StepCoverageChecker(ServiceRefinementChecker):

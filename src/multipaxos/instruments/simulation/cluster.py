@@ -164,12 +164,6 @@ class SimulatedCluster(Processes):
         disk.recent_images[-1] = DiskImage(state, saves)
         disk.rollback = Rollback(incarnation_id=state.birth)
 
-    def set_clock_rate(self, uid: PeerID, rate: float) -> None:
-        """Let the clock of *uid* run at *rate* from now on."""
-        server = self.servers[uid]
-        server.clock.set_rate(rate)
-        server.trace.record("clock rate", {"rate": rate})
-
     def cut_at_save(
         self, uid: PeerID, cut: CrashPoint, *, amount: float = 0.5, power: bool = False
     ) -> None:

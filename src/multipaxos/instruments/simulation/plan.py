@@ -15,7 +15,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.invariants.step_coverage import FAULTS, SPEC_STEP_PREREQUISITES
+from multipaxos.instruments.invariants.step_coverage import FAULTS, SPEC_STEP_PREREQUISITES, VARIETY
 from multipaxos.instruments.simulation.nemesis.fault_plan import (
     FAULT_LEVELS,
     LEVELS_WITH_FAULTS,
@@ -295,6 +295,8 @@ class RunPlan:
         features = set(self.strategies)
         if self.faults in LEVELS_WITH_FAULTS:
             features.add(FAULTS)
+        if self.variety is not None or self.focus is not None:
+            features.add(VARIETY)
         return tuple(
             step for step, needs in SPEC_STEP_PREREQUISITES.items() if features.issuperset(needs)
         )

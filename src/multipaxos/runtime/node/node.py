@@ -59,6 +59,7 @@ from multipaxos.runtime.node.quorum_loss import (
 from multipaxos.runtime.node.removal_notifier import RemovalNotifier
 from multipaxos.runtime.node.removal_record import RemovalRecordFile
 from multipaxos.runtime.node.requests import ServerRequests
+from multipaxos.runtime.node.run_ids import new_run_id, note_peer_run
 from multipaxos.runtime.node.slow_link_thread import SlowLinkThread
 from multipaxos.runtime.node.status import ServerAddresses
 from multipaxos.runtime.node.users_reloader import UsersReloader
@@ -278,6 +279,8 @@ class Node:
             ),
             driver_observer,
         )
+        if detector := self.driver.rollback_detector:
+            detector.on_peer_run = partial(note_peer_run, self.replica)
         self._link_thread = self.replica.background = SlowLinkThread(
             self.driver, self.change_log, self.reactor, self.clock.seconds
         )
@@ -320,7 +323,7 @@ class Node:
             worker=save_thread,
             rollback_detector=RollbackDetector(
                 self.replica,
-                run_id=os.urandom(6).hex(),
+                run_id=new_run_id(),
                 saves=self.storage.saves,
                 wait_seconds=wait_seconds,
                 is_restored=options.is_restored,
@@ -340,6 +343,7 @@ class Node:
                 "strategies": self.options.strategies,
                 "state": self.machine.kind,
                 "sessions_max": self.config.settings.sessions_max,
+                "lease_reads": self.config.settings.lease_reads,
                 **quorums_for_header(self.replica.usual_quorums),  # Those of all links but link 0.
             },
         )

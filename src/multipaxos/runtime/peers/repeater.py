@@ -15,15 +15,17 @@ from dataclasses import dataclass
 
 from composable_paxos import Accept
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.messages import Envelope, Forward
+from multipaxos.chain.messages import AskVouch, Envelope, Forward, Vouch
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.runtime.peers.frames import UNFRAGMENTED_BYTES
 from multipaxos.runtime.ports import Clock
 from multipaxos.speed.heartbeats import RenewLease
 from multipaxos.speed.pipelining import AcceptEarly
+from multipaxos.strategies.reads import LocalReads
 
 PROPOSAL_TYPES = frozenset({Accept, AcceptEarly})
-REPEATED_TYPES = PROPOSAL_TYPES | {Forward, RenewLease}
+READ_TYPES = frozenset({AskVouch, Vouch})
+REPEATED_TYPES = PROPOSAL_TYPES | READ_TYPES | {Forward, RenewLease}
 """The requests of a working cluster. A lost reply is recovered by repeating its request."""
 REPEATS_MAX = 2
 WAIT_FACTOR = 3
@@ -50,9 +52,39 @@ class Repeater:
     def __init__(
         self, replica: BaseReplicatedValue, clock: Clock, send: Callable[[bytes, Envelope], None]
     ) -> None:
+        # A read waits for no disk, so its usual delay is much shorter than a write's.
+        self._reads = _OpenRequests(replica, clock, send, WAIT_SECONDS_MIN)
+        self._others = _OpenRequests(replica, clock, send, replica.settings.retransmit_seconds)
+
+    def add(self, payload: bytes, envelope: Envelope) -> None:
+        """Note that *envelope*, encoded as *payload*, is being sent."""
+        message = envelope.message
+        types = PROPOSAL_TYPES if len(payload) > UNFRAGMENTED_BYTES else REPEATED_TYPES
+        is_reply = type(message) is Vouch and not message.reads
+        if type(message) in types and not is_reply:
+            requests = self._reads if type(message) in READ_TYPES else self._others
+            requests.add(payload, envelope)
+
+    def forget_settled(self) -> None:
+        """Measure the requests that are no longer open. Call this as soon as that may be so."""
+        self._reads.forget_settled()
+        self._others.forget_settled()
+
+
+class _OpenRequests:
+    """Requests that usually take equally long. *first_wait_seconds* applies until one is timed."""
+
+    def __init__(
+        self,
+        replica: BaseReplicatedValue,
+        clock: Clock,
+        send: Callable[[bytes, Envelope], None],
+        first_wait_seconds: float,
+    ) -> None:
         self._replica = replica
         self._clock = clock
         self._send = send
+        self._first_wait_seconds = first_wait_seconds
         self._requests: deque[_SentRequest] = deque()
         """The requests that may still be repeated, oldest first."""
         self._usual_seconds: float | None = None
@@ -60,16 +92,12 @@ class Repeater:
         self._is_timer_set = False
 
     def add(self, payload: bytes, envelope: Envelope) -> None:
-        """Note that *envelope*, encoded as *payload*, is being sent."""
-        types = PROPOSAL_TYPES if len(payload) > UNFRAGMENTED_BYTES else REPEATED_TYPES
-        if type(envelope.message) in types:
-            request = _SentRequest(payload, envelope, self._clock.seconds(), self._replica.lease)
-            self._requests.append(request)
-            if not self._is_timer_set:
-                self._set_timer(self._due_at(request))
+        request = _SentRequest(payload, envelope, self._clock.seconds(), self._replica.lease)
+        self._requests.append(request)
+        if not self._is_timer_set:
+            self._set_timer(self._due_at(request))
 
     def forget_settled(self) -> None:
-        """Measure the requests that are no longer open. Call this as soon as that may be so."""
         requests = self._requests
         if not requests or self._is_open(requests[0]):
             return
@@ -89,8 +117,11 @@ class Repeater:
     def _is_open(self, request: _SentRequest) -> bool:
         replica = self._replica
         message = request.envelope.message
-        if type(message) is Forward:
-            return any(update.request_id in replica.queue for update in message.updates)
+        if isinstance(message, Forward | Vouch):
+            updates = message.reads if isinstance(message, Vouch) else message.updates
+            return any(update.request_id in replica.queue for update in updates)
+        if type(message) is AskVouch:
+            return isinstance(replica, LocalReads) and message.round_id in replica.read_rounds
         if type(message) is RenewLease:
             return replica.lease is request.lease
         if type(message) is AcceptEarly:
@@ -100,7 +131,7 @@ class Repeater:
     def _due_at(self, request: _SentRequest) -> float:
         """Return when to repeat *request* next. Each wait is twice as long as the one before."""
         if self._usual_seconds is None:
-            wait_seconds = self._replica.settings.retransmit_seconds
+            wait_seconds = self._first_wait_seconds
         else:
             wait_seconds = max(WAIT_SECONDS_MIN, WAIT_FACTOR * self._usual_seconds)
         waits: int = 2 ** (request.repeats + 1) - 1
@@ -108,7 +139,7 @@ class Repeater:
 
     def _set_timer(self, deadline: float) -> None:
         self._is_timer_set = True
-        self._clock.call_at(deadline, Repeater._repeat_overdue, self)
+        self._clock.call_at(deadline, _OpenRequests._repeat_overdue, self)
 
     def _repeat_overdue(self) -> None:
         now = self._clock.seconds()

@@ -75,11 +75,15 @@ def message_content(  # noqa: C901, PLR0911, PLR0912 - one case per message
             return f"{message['number']} of the state at link {message['at']}"
         case "Forward":
             return format_value({"type": "Updates", "updates": message["updates"]})
+        case "Vouch":
+            return _describe_vouch(message, format_value)
         case "Answered":
             return f"{_describe_read(message['result'])} as of link {message['link']}"
         case "IAmAt":
             return describe_position(message)
         case "Prepare" | "Accept" | "Accepted" | "Sync" | "WhereAreYou" | "Probe" | "Probed":
+            return ""
+        case "AskVouch":
             return ""
         case _:
             return ", ".join(
@@ -87,6 +91,14 @@ def message_content(  # noqa: C901, PLR0911, PLR0912 - one case per message
                 for name, value in message.items()
                 if name not in _FIELDS_IN_NAME
             )
+
+
+def _describe_vouch(message: Mapping[str, Any], format_value: Callable[[Any], str]) -> str:
+    vouch = f"no promise from link {message['no_promise_since']} on"
+    if not message["reads"]:
+        return vouch
+    reads = format_value({"type": "Updates", "updates": message["reads"]})
+    return f"{reads}, {vouch}"
 
 
 def _describe_field(value: Any, format_value: Callable[[Any], str]) -> str:
@@ -230,6 +242,13 @@ def _verb_phrase(message: Mapping[str, Any], receiver: str, link: int) -> str:  
         case "Answered":
             read = request_name(message["request_id"])
             return f"tells {receiver} the result of its read {read}, as of link {message['link']}"
+        case "AskVouch":
+            return f"asks {receiver} to vouch that it has promised nothing from link {link} on"
+        case "Vouch":
+            since = message["no_promise_since"]
+            reads = pluralize(len(message["reads"]), "read")
+            forwards = f", and forwards {reads}" if message["reads"] else ""
+            return f"tells {receiver} that it has promised nothing from link {since} on{forwards}"
         case "WhereAreYou":
             return f"asks {receiver} at which link it is"
         case "IAmAt":

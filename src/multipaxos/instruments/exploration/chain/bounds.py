@@ -1,7 +1,7 @@
 """The limits within which the model checker explores whole servers, and its clients' requests."""
 
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache
 from logging import getLogger
 from random import Random
@@ -50,6 +50,8 @@ class ChainBounds:
     """How many proposal numbers may be used above 1, which is reserved for the master."""
     writes: int = bounded_field(0, maximum=9)
     reads: int = bounded_field(0, maximum=9)
+    lease_reads: int = bounded_field(0, maximum=1)
+    """If 1, a master answers reads by its lease, and not by vouches."""
     swaps: int = bounded_field(0, maximum=9)
     """The number of compare-and-swap writes, which succeed only if there is no value."""
     retries: int = bounded_field(0, maximum=9)
@@ -104,7 +106,8 @@ class ChainBounds:
     @property
     def settings(self) -> Settings:
         """The servers' settings."""
-        return Settings() if self.sessions is None else Settings(sessions_max=self.sessions)
+        settings = Settings(lease_reads=bool(self.lease_reads))
+        return settings if self.sessions is None else replace(settings, sessions_max=self.sessions)
 
     @property
     def machine(self) -> StateMachine:

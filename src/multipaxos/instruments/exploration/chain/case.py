@@ -21,12 +21,12 @@ from multipaxos.trace import TraceEvent
 REGISTER = Register.kind
 """The name of the default state machine, in which clients read and write a single value."""
 QUICK_SERVERS_MAX = 2
-BOUNDS_HIDDEN_IF_ZERO = ("joins", "leaves", "losses", "handovers", "slow")
+BOUNDS_HIDDEN_IF_ZERO = ("joins", "leaves", "losses", "handovers", "slow", "lease_reads")
 """
 Bounds that are printed only if they are not zero.
 
 They count added and removed servers, lost disks, leadership transfers, and servers that apply their
-links in the background.
+links in the background. The last one switches lease reads on.
 """
 
 DEFAULT_CASES: Mapping[str, Mapping[str, int]] = MappingProxyType(
@@ -206,6 +206,7 @@ def _counterexample_trace(
     }
     if model.bounds.state == REGISTER:
         del metadata["state"]
-    if not model.bounds.slow:
-        del metadata["slow"]
+    for name in ("slow", "lease_reads"):
+        if not metadata[name]:
+            del metadata[name]
     return ChainReplay(model, metadata).replay(exploration.path)

@@ -7,7 +7,7 @@ from typing import TypeAlias
 from multipaxos.chain.effects import LocalRead, Outbox, Timer
 from multipaxos.chain.ledger import initial_charter
 from multipaxos.chain.links import Chosen, DurableState, Founding, RequestID, Snapshot, Update
-from multipaxos.chain.messages import Envelope
+from multipaxos.chain.messages import READ_MESSAGES, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable, throwaway_server
@@ -23,6 +23,7 @@ from multipaxos.instruments.exploration.chain.slow_server import SlowServer
 from multipaxos.instruments.exploration.state_keys import clone
 from multipaxos.instruments.exploration.step_trace import CLUSTER
 from multipaxos.machines.state_machine import Command
+from multipaxos.speed.heartbeats import Heartbeats
 
 CHAIN_ID = "explored-chain"
 
@@ -164,6 +165,7 @@ class EventRunner:
             ProcessState(replica=replica, disk=disk, restarts=restarts, disk_losses=disk_losses)
         )
         self._perform(result, replica.start)
+        self._forget_unused_state(replica)
         return result
 
     def run_event(self, process: ProcessState, event: Event) -> EventResult:
@@ -180,7 +182,7 @@ class EventRunner:
         result = EventResult(process._replace(replica=replica))
         match event:
             case Receive(envelope):
-                self._perform(result, lambda: replica.receive(envelope))
+                self._perform(result, lambda: _receive(replica, envelope))
             case FireTimer(timer):
                 self._fire(result, timer)
             case ClientRequest():
@@ -192,8 +194,15 @@ class EventRunner:
             case FinishApplying():
                 assert isinstance(replica, SlowServer)
                 self._perform(result, replica.finish_applying)
+        self._forget_unused_state(replica)
         result.process = result.process._replace(id_counter=rng.id_counter)
         return result
+
+    def _forget_unused_state(self, replica: BaseReplicatedValue) -> None:
+        """Keep past promises from telling states apart, unless a vouch or grant reports them."""
+        may_vouch = self.bounds.reads and self.bounds.master and not self.bounds.lease_reads
+        if not (may_vouch or isinstance(replica, Heartbeats)):
+            replica._no_promise_since = 0  # noqa: SLF001
 
     def _new_disk(self, disk_losses: int) -> DurableState:
         """Return a disk that holds only link 0, for the incarnation after *disk_losses* losses."""
@@ -259,16 +268,28 @@ class EventRunner:
         result.timer_changes.extend(timer_change(*change) for change in outbox.timers.items())
         if outbox.save and self.server < self.bounds.slow:
             result.process.replica.work_ahead()  # Precomputes the effect of the accepted link.
+        if outbox.reads and not self.settings.lease_reads:
+            result.process = result.process._replace(pending_reads=())  # No clock is checked.
+            self._perform(result, lambda: result.process.replica.confirm_reads(outbox.reads))
+
+
+def _receive(replica: BaseReplicatedValue, envelope: Envelope) -> None:
+    """Mirror ``Driver.receive``."""
+    is_about_reads = type(envelope.message) in READ_MESSAGES
+    if rest := replica.receive_at_once(envelope) if is_about_reads else envelope:
+        replica.receive(rest)
 
 
 def _submit(replica: BaseReplicatedValue, call: ClientRequest) -> None:
     """Mirror ``Driver.submit``, except that checking the clock is a separate event, CheckLease."""
     request_id = call.request_id
     lease = replica.lease
-    is_in_phase_2 = replica.paxos.asked_to_accept
-    read_results = replica.read_at_once({request_id: call.command}) if is_in_phase_2 else {}
+    may_read = replica.paxos.asked_to_accept and replica.settings.lease_reads
+    read_results = replica.read_at_once({request_id: call.command}) if may_read else {}
     if lease is None or not read_results:
-        replica.propose_update(request_id, call.command, call.since)
+        request = request_id, call.command, call.since
+        if not replica.machine.is_read(call.command) or replica.take_reads_at_once([request]):
+            replica.propose_update(*request)
         return
     # Register the request, so that it is answered like any local read.
     replica._awaiting_answer.add(request_id)  # noqa: SLF001

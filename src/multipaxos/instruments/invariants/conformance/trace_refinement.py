@@ -28,8 +28,11 @@ TIMED_RULES = (
     "keep-grant",
     "own-renewal",
     "same-term",
+    "honest-vouch",
+    "vouch-after-call",
+    "keep-term",
 )
-"""The labels of the specification's preconditions about leases, which need a shared clock."""
+"""The specification's rules about leases and reads, which need a shared clock."""
 
 
 class TraceRefinementChecker(ServiceRefinementChecker):
@@ -81,6 +84,10 @@ class TraceRefinementChecker(ServiceRefinementChecker):
                 return
             self.abandoned_reason = f"a save may be missing at link {number}"
         super().require(rule, condition)
+
+    @override
+    def is_after_call(self, vouch: rules.Vouch, called_at: float) -> bool:
+        return not self.has_shared_clock or super().is_after_call(vouch, called_at)
 
     @override
     def voting_incarnation(self, number: int, server: rules.Server) -> str:

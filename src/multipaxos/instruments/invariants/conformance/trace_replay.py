@@ -28,6 +28,7 @@ from multipaxos.instruments.invariants.conformance.gaps import TraceGaps
 from multipaxos.instruments.invariants.conformance.merge import EVENTS_TRACED_WITH_SAVE
 from multipaxos.instruments.invariants.conformance.trace_files import BadTracesError, TraceLine
 from multipaxos.instruments.invariants.conformance.trace_refinement import TraceRefinementChecker
+from multipaxos.instruments.invariants.leases import STOPPED_CLOCK_RATE
 from multipaxos.instruments.invariants.promises import check_accepted_within_promise
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.json_values import freeze
@@ -92,6 +93,8 @@ class TracedServer:
     lease_ends_at: float = 0.0
     """The trace time at which its lease ends."""
     clock_rate: float = 1.0
+    has_clock_stopped: bool = False
+    """Whether the simulator has stopped its clock, so that its leases may last too long."""
     pending_save: TraceLine | None = None
     """The line of a save whose event is not complete yet."""
     _incarnation_count: int = 0
@@ -155,7 +158,7 @@ class TracedServer:
     def _process_other_event(self, line: TraceLine, now: Callable[[], float]) -> None:
         fields = line.event.fields
         match line.event.kind:
-            case "lease began":
+            case "lease began" if not self.has_clock_stopped:
                 self.lease_ends_at = fields["until"]
                 link = fields["instance"] - 1
                 self.invariants.leases.check_server(
@@ -169,6 +172,9 @@ class TracedServer:
                 self.lease_ends_at = 0.0
             case "forgot":  # The server has found that its disk was rolled back.
                 self._incarnation_count += 1
+            case "clock rate" if fields["rate"] == STOPPED_CLOCK_RATE:
+                self.has_clock_stopped = True
+                self.lease_ends_at = 0.0
             case "clock rate":
                 remaining_seconds = max(0.0, self.lease_ends_at - line.event.seconds)
                 remaining_seconds = remaining_seconds * self.clock_rate / fields["rate"]
@@ -383,7 +389,7 @@ class TraceReplay:
         self.line = line
         self.time = event.seconds
         if event.kind == "trace":  # The header of a trace.
-            self.use_quorums(line)
+            self._process_header(line)
             return
         if server is None:
             return
@@ -410,6 +416,14 @@ class TraceReplay:
         if unfinished is not None:
             self.line = unfinished.pending_save or self.line
             unfinished.finish_save()
+
+    def _process_header(self, line: TraceLine) -> None:
+        self.use_quorums(line)
+        event = line.event
+        if event.server:
+            # Releases up to 0.14.0 do not say how they read, and use the lease.
+            lease_reads = event.fields["about"].get("lease_reads", True)
+            self.steps.needs_vouches[event.server] = not lease_reads
 
     def use_quorums(self, line: TraceLine) -> None:
         """Apply the quorums in a header to its server, or to all servers."""

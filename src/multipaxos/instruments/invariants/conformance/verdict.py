@@ -23,6 +23,7 @@ from multipaxos.instruments.invariants.conformance.trace_files import (
 )
 from multipaxos.instruments.invariants.conformance.trace_replay import TraceReplay
 from multipaxos.instruments.invariants.formatting import format_result
+from multipaxos.instruments.invariants.leases import STOPPED_CLOCK_RATE
 from multipaxos.instruments.invariants.linearizability import (
     History,
     UndecidedError,
@@ -304,7 +305,8 @@ class _TraceChecker:
             steps.abandoned_reason = "it needs the traces of all servers, from the founding on"
         steps.has_shared_clock = len(self.merge.clocks) == 1
         rate_changes = all_lines(self.traces, "clock rate")
-        errors = (abs(line.event.fields["rate"] - 1) for line in rate_changes)
+        rates = {line.event.fields["rate"] for line in rate_changes} - {STOPPED_CLOCK_RATE}
+        errors = (abs(rate - 1) for rate in rates)
         steps.rate_error = max(errors, default=0.0)
 
     def _exclude_checks_needing_saves(self) -> None:

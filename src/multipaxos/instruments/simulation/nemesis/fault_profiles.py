@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from composable_paxos import Accept, Accepted, Nack, PeerID, Prepare, Promise
-from multipaxos.chain.messages import Forward
+from multipaxos.chain.messages import AskVouch, Forward, Vouch
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, PermanentFailure
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, random_fault
 from multipaxos.instruments.simulation.nemesis.swarm import (
@@ -252,8 +252,9 @@ FAULT_PROFILES: Final[Mapping[str, FaultProfile]] = {
         outages_seconds=(0.005, 0.15, 0.3),
         plan_overrides={"seconds": 3.0, "rate": 2.0},
     ),
+    # Reads by the lease.
     "reads": FaultProfile(
-        settings=_SHORT_LEASES,
+        settings={**_SHORT_LEASES, "lease_reads": True},
         strategies=("reads",),
         needs_all_strategies=True,
         target_source_probability=1.0,
@@ -266,6 +267,24 @@ FAULT_PROFILES: Final[Mapping[str, FaultProfile]] = {
         faults=(FaultKind.PAUSE,),
         outages_seconds=(0.25, 0.3),
         plan_overrides={"state": "dictionary", "seconds": 1.2, "rate": 120.0, "clients": 8},
+    ),
+    # Reads that vouches confirm, while masters come and go.
+    "vouches": FaultProfile(
+        settings={**_SHORT_TIMEOUTS, "catch_up_seconds": 0.02, "lease_reads": False},
+        strategies=("reads",),
+        weight=3,
+        faulty_messages=(AskVouch, Vouch, Prepare, Accept),
+        delay_seconds=0.4,
+        latencies_seconds=(0.0001, 0.003),
+        trigger_probability=0.8,
+        trigger_intervals=(2, 3, 5),
+        triggers=(Trigger.IS_MASTER, Trigger.RESPECTS, Trigger.ASKS_FOR_PROMISES),
+        faults=(
+            *(FaultKind.PAUSE, FaultKind.PAUSE, FaultKind.PARTITION),
+            *(FaultKind.CRASH, FaultKind.LOST_DISK),
+        ),
+        outages_seconds=(0.005, 0.25, 0.4),
+        plan_overrides={"seconds": 2.0, "rate": 60.0, "clients": 5},
     ),
 }
 

@@ -21,6 +21,7 @@ from multipaxos.instruments.simulation.nemesis.schedule import Fault, SenderRece
 from multipaxos.instruments.simulation.nemesis.triggers import TriggerCondition
 from multipaxos.machines.charter import quorums_of
 from multipaxos.machines.state_machine import Command
+from multipaxos.speed.local_copies import LocalCopies
 
 CLOCK_READINGS_MAX = 4
 """
@@ -301,7 +302,11 @@ class Nemesis:
     # -- time --------------------------------------------------------------------------------------
 
     def _pause(self, fault: Fault, uid: PeerID) -> bool:
-        """Pause a process. Sometimes its whole machine pauses, and messages to it are lost too."""
+        """
+        Pause a process. Sometimes its whole machine pauses, and messages to it are lost too.
+
+        The machine's clock then stops as well, unless the server's reads rely on that clock.
+        """
         cluster = self.cluster
         server = cluster.servers[uid]
         if not server.up or server.gate.is_paused:
@@ -317,8 +322,10 @@ class Nemesis:
                 server.gate.move_newest_to_front(READS_AFTER_PAUSE)
             cluster.resume(uid)
 
-        cluster.pause(uid)
         pauses_whole_machine = fault.on_target_side[0]  # Serves only as a random flag here.
+        replica = server.replica
+        trusts_clock = replica.settings.lease_reads or isinstance(replica, LocalCopies)
+        cluster.pause(uid, stops_clock=pauses_whole_machine and not trusts_clock)
         if pauses_whole_machine:
             inbound_paths = tuple((other, uid) for other in cluster.uids if other != uid)
             self._block_temporarily(fault, inbound_paths)

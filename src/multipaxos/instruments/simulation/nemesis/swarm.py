@@ -63,6 +63,7 @@ SETTING_CHOICES: Final[Mapping[str, tuple[float, ...]]] = {
     "settle_seconds": (0.001, 1.0),  # How long decided links may stay unsaved.
     "tell_seconds": (0.0001, 0.05, 0.5),  # How long a decision waits to be piggybacked.
     "election_seconds_max": (0.001, 0.01),
+    "lease_reads": (True,),
     "queue_max": (1, 3),
     "sessions_max": (2, 50),  # Client sessions, which deduplicate retries.
 }

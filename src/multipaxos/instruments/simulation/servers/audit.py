@@ -85,10 +85,16 @@ class StateAudit:
     def check_answer(self, server: SimulatedServer, call: ClientCall, outcome: Outcome) -> None:
         """Check the answer to a client against the specification."""
         if isinstance(outcome, Chosen):
-            spec_checker = self.spec_checker(server.uid, server.replica.chain_id)
+            spec_checker = self._spec_checker_for_reads(server)
             spec_checker.run_check(
                 spec_checker.on_answer, server.uid, outcome.link, call.command, call.called_at
             )
+
+    def _spec_checker_for_reads(self, server: SimulatedServer) -> StepCoverageChecker:
+        replica = server.replica
+        spec_checker = self.spec_checker(server.uid, replica.chain_id)
+        spec_checker.needs_vouches[server.uid] = not replica.settings.lease_reads
+        return spec_checker
 
     def check_master_lease(self, server: SimulatedServer) -> None:
         """Check that the specification allows *server* to rely on its lease as master."""
@@ -138,7 +144,7 @@ class StateAudit:
                     envelope.instance - 1, envelope.decided_by, envelope.sender
                 )
         if type(envelope.message) in ServiceRefinementChecker.CHECKED_ON_SEND:
-            spec_checker = self.spec_checker(envelope.sender, envelope.chain_id)
+            spec_checker = self._spec_checker_for_reads(self.servers[envelope.sender])
             if not spec_checker.abandoned_reason:
                 spec_checker.on_send(envelope)
         elif type(envelope.message) in STATE_TRANSFER_MESSAGES:
@@ -192,7 +198,7 @@ class StateAudit:
         master = self.servers[elected.uid]
         # Skip the check if the master is down or stalled. A stalled server is paused in the middle
         # of an event, and has not set its timers yet.
-        if master.driver is None or master.stalled:
+        if master.driver is None or master.stalled or master.has_clock_stopped:
             return
         replica = master.driver.replica
         if isinstance(replica, Heartbeats) and not replica.must_respect_lease(server.uid):

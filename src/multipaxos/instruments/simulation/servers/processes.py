@@ -16,6 +16,7 @@ from multipaxos.chain.messages import CORE_MESSAGES, Envelope, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable
+from multipaxos.instruments.invariants.leases import STOPPED_CLOCK_RATE
 from multipaxos.instruments.invariants.service_refinement import ServiceRefinementChecker
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_from_assertion
 from multipaxos.instruments.simulation.clock import Action
@@ -142,15 +143,35 @@ class Processes(ClusterAssembly):
         if damage:
             server.trace.record("disk", {"fault": damage})
 
-    def pause(self, uid: PeerID) -> None:
-        """Pause the process of *uid*: its gate queues all events, and its clock keeps running."""
+    def set_clock_rate(self, uid: PeerID, rate: float) -> None:
+        """Let the clock of *uid* run at *rate* from now on."""
+        server = self.servers[uid]
+        server.clock.set_rate(rate)
+        server.trace.record("clock rate", {"rate": rate})
+
+    def pause(self, uid: PeerID, *, stops_clock: bool = False) -> None:
+        """
+        Pause the process of *uid*: its gate queues all events.
+
+        Its clock keeps running, unless *stops_clock* is true, as in some paused virtual machines.
+        """
         server = self.servers[uid]
         server.gate.is_paused = True
         server.trace.record("paused", {})
+        if stops_clock:
+            server.rate_before_stop = server.clock.rate
+            server.has_clock_stopped = True
+            self.set_clock_rate(uid, STOPPED_CLOCK_RATE)
+
+    def _restart_clock(self, server: SimulatedServer) -> None:
+        if server.rate_before_stop is not None:
+            self.set_clock_rate(server.uid, server.rate_before_stop)
+            server.rate_before_stop = None
 
     def resume(self, uid: PeerID) -> None:
         """Resume the process of *uid*, starting with its queued events."""
         server = self.servers[uid]
+        self._restart_clock(server)
         server.trace.record("resumed", {})
         server.stalled = False
         server.gate.resume()
@@ -462,12 +483,14 @@ class Processes(ClusterAssembly):
             server.timers.get(replica.lease),
             replica.paxos.proposal_id,
         )
-        if lease_state == server.lease_seen:
+        if lease_state == server.lease_seen or server.has_clock_stopped:
             return
         server.lease_seen = lease_state
         invariants = self.chain_of(server).invariants
         invariants.run_check(
-            invariants.leases.check_server, server.uid, lambda: server.trusts_lease
+            invariants.leases.check_server,
+            server.uid,
+            lambda: server.trusts_lease and not server.has_clock_stopped,
         )
         if self.audit is not None and server.trusts_lease:
             self.audit.check_master_lease(server)
@@ -484,6 +507,8 @@ class Processes(ClusterAssembly):
         server.halted = reason
         server.driver = server.requests = None
         server.clock.cancel_all()
+        self._restart_clock(server)
+        server.has_clock_stopped = False
         server.gate.reset()
         # The messages that are still queued for the server (its mail) do not count as delivered.
         self.network.delivered -= len(server.mail)

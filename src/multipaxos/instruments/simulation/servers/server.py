@@ -87,6 +87,10 @@ class SimulatedServer:
     """Why the server has stopped itself; None if it has not."""
     stalled: bool = False
     """Whether the process is paused in the middle of an event."""
+    rate_before_stop: float | None = None
+    """While a pause has stopped its clock, the rate at which the clock goes on afterwards."""
+    has_clock_stopped: bool = False
+    """Whether its clock has stopped since the process began, so that a lease may last too long."""
     loses_power: bool = False
     """Whether the power also fails when a fault kills the process during a save."""
     timers: dict[Timer, int] = field(default_factory=dict)

@@ -79,7 +79,10 @@ class Setup:
             # A server with an empty disk normally listens for an existing cluster for a while
             # before it creates one. Switch that wait off by default: the script itself decides
             # which servers reach each other before the cluster is created.
-            settings=Settings(**{"founding_grace_seconds": 0.0, **self.settings}),
+            # The scenarios teach leases, so their masters read by the lease unless told otherwise.
+            settings=Settings(
+                **{"founding_grace_seconds": 0.0, "lease_reads": True, **self.settings}
+            ),
             founded=self.founded,
             machine=find_machine(self.state) if self.state else None,
             manual=self.manual,
