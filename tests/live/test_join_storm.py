@@ -14,7 +14,7 @@ import pytest
 from harness.network import why_namespaces_unavailable
 from harness.writes import ViolationError
 from tools.join_storm.faults import FAULTS
-from tools.join_storm.load import check_leader_log, check_receipts
+from tools.join_storm.load import Read, check_leader_log, check_reads, check_receipts
 from tools.join_storm.storm import Storm, running_storm
 
 pytestmark = pytest.mark.live
@@ -46,6 +46,11 @@ def test_the_replicas_keep_writing_after_each_fault(storm: Storm, fault: str) ->
 def test_the_checker_finds_a_lost_or_duplicated_write(status: int, times: int) -> None:
     with pytest.raises(ViolationError):
         check_receipts({"receipt": status}, {"receipt": times})
+
+
+def test_the_checker_finds_a_stale_read() -> None:
+    with pytest.raises(ViolationError):
+        check_reads([Read("app-0", "old", is_found=True), Read("app-1", "new", is_found=False)])
 
 
 @pytest.mark.parametrize(

@@ -46,7 +46,8 @@ def main(*, seconds: float, rate: float, seed: int | None, only: tuple[str, ...]
         f"Nothing was lost, doubled or left behind: {fault_count} faults, "
         f"{outcomes[HTTPStatus.OK]} acknowledged writes, "
         f"{outcomes[HTTPStatus.SERVICE_UNAVAILABLE]} refused, "
-        f"{outcomes[HTTPStatus.GATEWAY_TIMEOUT]} unknown; {len(terms)} terms, "
+        f"{outcomes[HTTPStatus.GATEWAY_TIMEOUT]} unknown; {len(storm.load.reads)} fresh reads; "
+        f"{len(terms)} terms, "
         f"{len(leader_log)} fenced writes, {refused_count} of them refused"
     )
 

@@ -14,10 +14,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from tools.join_storm import clock_hook
+
 from multipaxos import ClientError, ReplicatedDict, UnknownOutcomeError, join
+from multipaxos.joining import launch
 from multipaxos.recipes import Election
 
 logging.basicConfig(level="INFO", format="%(asctime)s %(process)d %(levelname)s %(message)s")
+
+# Give the server a clock that the storm can stop.
+_RUN_HOOK = f"import runpy; runpy.run_path({clock_hook.__file__!r}, run_name='__main__')\n"
+vars(launch)["RUN_MODULE"] = _RUN_HOOK + launch.RUN_MODULE
 
 store = join()
 receipts = ReplicatedDict(store, "receipts/", type=int)
@@ -55,14 +62,20 @@ def lead(term: int, stopping: threading.Event) -> None:
                 leader_log.write(f"{json.dumps(line)}\n")
 
 
+def handle(path: str) -> object:
+    """Count a request for ``/RECEIPT``, return the count for ``/read/RECEIPT``, or return all."""
+    match path.split("/")[1:]:
+        case ["read", receipt]:
+            return receipts.get(receipt)
+        case [receipt] if receipt:
+            return count(receipt)
+    return receipts.copy()
+
+
 def application(request: dict[str, Any], respond: Callable[..., object]) -> list[bytes]:
-    """Count the request with the receipt in the path, or list all receipts."""
+    """Answer with JSON, or with the status that tells whether a write may have happened."""
     try:
-        receipt = request["PATH_INFO"].removeprefix("/")
-        if receipt:
-            count(receipt)
-        status = "200 OK"
-        body = "" if receipt else json.dumps(receipts.copy())
+        status, body = "200 OK", json.dumps(handle(request["PATH_INFO"]))
     except UnknownOutcomeError as error:
         status, body = "504 Gateway Timeout", str(error)
     except ClientError as error:

@@ -66,6 +66,20 @@ def freeze_server(storm: Storm, name: str) -> None:
 
 
 @fault
+def pause_master(storm: Storm, _name: str) -> None:
+    """Pause the master with a stopped clock, and ask it for a value before it hears of the news."""
+    name = storm.master()
+    network = storm.hosts.network
+    with storm.clocks[name].stopped():
+        network.signal(name, SIGSTOP, only=SERVER)
+        network.set_connected(name, is_connected=False)
+        storm.wait_for_writes(without=name)
+        network.signal(name, SIGCONT)
+        storm.read_at_server(name)
+    network.set_connected(name, is_connected=True)
+
+
+@fault
 def kill_replica(storm: Storm, name: str) -> None:
     """Kill the whole replica, and start it at another address."""
     storm.kill(name)

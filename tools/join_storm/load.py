@@ -1,7 +1,8 @@
 """
 Sends HTTP requests to the replicas of app.py during fault injection, and checks the outcomes.
 
-Each request has a unique id, its receipt, under which the application counts it.
+Each request has a unique id, its receipt, under which the application counts it. After
+each request, the same replica must find the receipt that was acknowledged last, by any replica.
 """
 
 import json
@@ -13,7 +14,7 @@ from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from harness.writes import Clients, Ledger, Outcome, ViolationError
 
@@ -22,6 +23,14 @@ OUTCOMES: dict[int | None, Outcome] = {
     HTTPStatus.OK: Outcome.ACKNOWLEDGED,
     HTTPStatus.SERVICE_UNAVAILABLE: Outcome.REFUSED,
 }
+
+
+class Read(NamedTuple):
+    """A read at *replica* of an acknowledged *receipt*."""
+
+    replica: str
+    receipt: str
+    is_found: bool
 
 
 def request(address: Path, path: str) -> tuple[int | None, bytes]:
@@ -47,6 +56,10 @@ class Load:
         """The status of the request with each receipt; None if there was no answer."""
         self.acknowledged: Counter[str] = Counter()
         """How many requests each replica has acknowledged."""
+        self.reads: list[Read] = []
+        """The reads that were answered."""
+        self.newest_receipt = ""
+        """The receipt that was acknowledged last."""
         self._rate = rate
         self._clients = Clients()
 
@@ -62,7 +75,24 @@ class Load:
         receipt = uuid.uuid4().hex
         status, _ = request(address, f"/{receipt}")
         self.outcomes[receipt] = status
-        self.acknowledged[name] += status == HTTPStatus.OK
+        if status == HTTPStatus.OK:
+            self.newest_receipt = receipt
+            self.acknowledged[name] += 1
+        self._read_newest_receipt(name, address)
+
+    def _read_newest_receipt(self, name: str, address: Path) -> None:
+        """Ask the replica *name* for a receipt that was acknowledged before this call."""
+        if receipt := self.newest_receipt:
+            status, body = request(address, f"/read/{receipt}")
+            if status == HTTPStatus.OK:
+                self.reads.append(Read(name, receipt, is_found=json.loads(body) is not None))
+
+
+def check_reads(reads: list[Read]) -> None:
+    """Raise ViolationError if a read has missed a write that was acknowledged before it."""
+    for read in reads:
+        if not read.is_found:
+            raise ViolationError(f"{read.replica} has read a state from before {read.receipt}")
 
 
 def check_receipts(outcomes: dict[str, int | None], stored: dict[str, int]) -> None:

@@ -17,14 +17,17 @@ from http import HTTPStatus
 from pathlib import Path
 from random import Random
 from signal import SIGTERM
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from harness.network import temporary_network
 from harness.writes import ViolationError
+from tools.join_storm.clocks import StoppableClock
 from tools.join_storm.hosts import Hosts
 from tools.join_storm.load import (
     Load,
+    Read,
     check_leader_log,
+    check_reads,
     check_receipts,
     read_leader_log,
     request,
@@ -60,6 +63,7 @@ class Storm:
         self.next_secrets: list[str] = []
         """The values of MULTIPAXOS_SECRET for the remaining steps of a secret rotation."""
         self.running: dict[str, subprocess.Popen[bytes]] = {}
+        self.clocks = {name: StoppableClock(directory / f"{name}.clock") for name in VOTERS}
         self.leader_log = directory / "diary"
         self.leader_log.touch()
 
@@ -82,6 +86,8 @@ class Storm:
             "DIARY": str(self.leader_log),
             "HOME": str(self.directory / f"{name}.home"),
         }
+        if name in self.clocks:
+            variables["CLOCK_FILE"] = str(self.clocks[name].path)
         with (self.directory / f"{name}.log").open("a") as log:
             self.running[name] = subprocess.Popen(  # noqa: S603
                 self.hosts.command(name, command, as_init=name == AS_INIT),
@@ -150,19 +156,39 @@ class Storm:
     def wait_until_healthy(self) -> None:
         """Wait until all voters serve, and all replicas work."""
         self.wait_for_writes()
-        config = self.directory / VOTERS[0] / "cluster.toml"
-        status = [sys.executable, "-m", "multipaxos", "status", "--json", f"--config={config}"]
 
         def all_serve() -> bool:
-            command = self.hosts.command(VOTERS[0], status)
-            output = subprocess.run(command, capture_output=True, check=False).stdout  # noqa: S603
-            statuses = json.loads(output or "{}")
+            statuses = self._statuses()
             return all(statuses.get(name, {}).get("phase") == "serving" for name in VOTERS)
 
         self.wait("all voters serve", all_serve)
 
+    def master(self) -> str:
+        """Return the voter whose server is the master."""
+        master: str = self.wait(
+            "there is a master", lambda: self._statuses().get(VOTERS[0], {}).get("master")
+        )
+        return master
+
+    def read_at_server(self, name: str) -> None:
+        """Ask only the server of *name* for the newest receipt. It need not answer."""
+        receipt = self.load.newest_receipt
+        get = self._run_command(name, "get", f"receipts/{receipt}", f"--via={name}", "--timeout=2")
+        if get.returncode == 0:
+            self.load.reads.append(Read(name, receipt, is_found=bool(get.stdout)))
+
+    def _statuses(self) -> Any:
+        return json.loads(self._run_command(VOTERS[0], "status", "--json").stdout or "{}")
+
+    def _run_command(self, name: str, *arguments: str) -> subprocess.CompletedProcess[bytes]:
+        """Run the command ``multipaxos`` on the replica *name*."""
+        config = self.directory / name / "cluster.toml"
+        words = [sys.executable, "-m", "multipaxos", *arguments, f"--config={config}"]
+        command = self.hosts.command(name, words)
+        return subprocess.run(command, capture_output=True, check=False)  # noqa: S603
+
     def verify(self) -> None:
-        """Check all writes, stop all replicas, and check their logs."""
+        """Check all writes and reads, stop all replicas, and check their logs."""
         self.load.finish()
 
         def fetch_receipts() -> bytes:
@@ -171,6 +197,7 @@ class Storm:
 
         receipts = json.loads(self.wait("the receipts are read", fetch_receipts))
         check_receipts(self.load.outcomes, receipts)
+        check_reads(self.load.reads)
         check_leader_log(read_leader_log(self.leader_log))
         for name in tuple(self.running):
             self.stop(name)
