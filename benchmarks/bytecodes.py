@@ -1,5 +1,5 @@
 """
-What a write costs, in bytecodes: ``python benchmarks/bytecodes.py [LOAD] [--by file]``.
+What a request costs, in bytecodes: ``python benchmarks/bytecodes.py [LOAD] [--by file]``.
 
 Three real servers count what they execute. They take turns and their clocks stand still, so no
 timer fires and messages arrive in the same order in each run, however busy the machine is. The
@@ -65,6 +65,10 @@ LOADS = {
     "many": Load("one of 256 writes together", clients=256, rounds=2),
     "database": Load("the same in database 1", clients=256, rounds=2, database=1),
     "library": Load("the library's set", clients=1, rounds=100, command=(*PROPOSE, *SET)),
+    "read": Load("a read", clients=1, rounds=100, command=("GET", "head")),
+    "forwarded": Load(
+        "a read at a follower", clients=1, rounds=100, is_at_follower=True, command=("GET", "head")
+    ),
     "transaction": Load(
         "a condition and two writes", clients=1, rounds=100, command=(*PROPOSE, *CONDITIONAL)
     ),
@@ -339,7 +343,7 @@ def write(
             if not waiting:
                 return turns
         for client in select.select(waiting, [], [], 0)[0]:
-            if not (reply := client.recv(1024)).startswith((b"+OK", b":", b"*2")):
+            if not (reply := client.recv(1024)).startswith((b"+OK", b":", b"*2", b"$")):
                 raise click.ClickException(f"A wrong reply: {reply!r:.60}")
             waiting.remove(client)
     raise click.ClickException("A write got no answer without a timer.")

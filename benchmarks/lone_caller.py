@@ -31,7 +31,7 @@ from benchmarks.costs import kill_background_processes
 from benchmarks.rivals import lone_calls, report
 from benchmarks.rivals.etcd import Etcd
 from benchmarks.rivals.hosts import Host, bridged_hosts
-from benchmarks.rivals.lone_calls import CACHE_HIT, CACHE_SET, CHANGE, LOCK, WRITE
+from benchmarks.rivals.lone_calls import CACHE_HIT, CACHE_SET, CHANGE, LOCK, READ, WRITE
 from benchmarks.rivals.system import (
     LOOPBACK,
     BenchmarkError,
@@ -48,7 +48,12 @@ from multipaxos.instruments.cli.server_harness import free_ports
 SERVERS = 3
 ROUND_TRIP_SECONDS = 0.0005
 DISTANT = f"{1000 * ROUND_TRIP_SECONDS:g} ms"
+CALLS = READ, WRITE, LOCK, CHANGE, CACHE_HIT, CACHE_SET
+FAR_ROUND_TRIPS_MS = (2, 10)
+FAR_CALLS = READ, WRITE, LOCK
+"""The calls that are also timed at these longer round trips."""
 OURS = "through `join`"
+BY_LEASE = "with `lease_reads`"
 BURST_CALLS = 25
 WARM_UP_CALLS = 5
 """The calls before each burst, which are not measured."""
@@ -57,6 +62,7 @@ SETTLE_SECONDS = 8
 STALE_READS_SECONDS = 5
 REDIS_VERSION_MIN = (7, 4)
 """redis-py refuses client-side caching with an older Redis."""
+WITH_LEASE_READS = {"MULTIPAXOS_SETTINGS": "lease_reads=true"}
 WITH_COPIES = {lone_calls.COPIES_MIB_VARIABLE: "8"}
 
 
@@ -190,12 +196,13 @@ def median_ms(call: str, workers: Mapping[str, WorkerProcess], bursts: int) -> d
 
 
 def compare_calls(
-    hosts: Sequence[Host], bursts: int, other_python: str | None
+    hosts: Sequence[Host], calls: Sequence[str], bursts: int, other_python: str | None
 ) -> dict[str, dict[str, float]]:
     """Return the median milliseconds by call, and then by system."""
     with ExitStack() as stack:
         workers = {
             OURS: stack.enter_context(our_workers(hosts)).far,
+            BY_LEASE: stack.enter_context(our_workers(hosts, environment=WITH_LEASE_READS)).far,
             Etcd.name: stack.enter_context(etcd_worker(hosts)),
             "Redis": stack.enter_context(redis_workers(hosts)).far,
         }
@@ -203,7 +210,6 @@ def compare_calls(
             other = stack.enter_context(our_workers(hosts, other_python)).far
             workers[f"multipaxos {other.ask('version')}"] = other
         settle([*workers.values()])
-        calls = WRITE, LOCK, CHANGE, CACHE_HIT, CACHE_SET
         return {call: median_ms(call, workers, bursts) for call in calls}
 
 
@@ -254,13 +260,18 @@ def table_of_calls(results: Mapping[str, Mapping[str, Mapping[str, float]]]) -> 
     return report.table(("median ms (ratio of ours to it)", "round trip", OURS, *rivals), rows)
 
 
-def headline_of(write_ms: Mapping[str, float]) -> str:
-    """Return the README's sentence, from the times of a write at a distance."""
-    return (
-        f"With a round trip of {DISTANT} between the hosts, a Python program's lone write through "
-        f"`join` takes {write_ms[OURS]:.1f} ms with TLS. With etcd, it takes "
-        f"{write_ms[Etcd.name]:.1f} ms without TLS."
+def headline_of(results: Mapping[str, Mapping[str, Mapping[str, float]]]) -> str:
+    """Return the README's table: a read and a write at each distance."""
+    systems = OURS, BY_LEASE, Etcd.name
+    rows = [
+        (round_trip, *(f"{calls[READ][name]:.1f}; {calls[WRITE][name]:.1f}" for name in systems))
+        for round_trip, calls in results.items()
+        if round_trip != "loopback"
+    ]
+    introduction = (
+        "A Python program's lone read and write take these times in ms. Only ours use TLS."
     )
+    return f"{introduction}\n\n{report.table(('round trip between hosts', *systems), rows)}"
 
 
 def find_versions() -> dict[str, str]:
@@ -295,17 +306,20 @@ def main(bursts: int, other_python: str | None, *, rewrites: bool) -> None:
     enter_private_network()
     load_average, *_ = os.getloadavg()
     this_host = Host(LOOPBACK)
-    results = {"loopback": compare_calls([this_host] * SERVERS, bursts, other_python)}
+    results = {"loopback": compare_calls([this_host] * SERVERS, CALLS, bursts, other_python)}
     with bridged_hosts(SERVERS, round_trip_seconds=ROUND_TRIP_SECONDS) as hosts:
-        results[DISTANT] = compare_calls(hosts, bursts, other_python)
+        results[DISTANT] = compare_calls(hosts, CALLS, bursts, other_python)
         caches = compare_caches(hosts, bursts)
+    for ms in FAR_ROUND_TRIPS_MS:
+        with bridged_hosts(SERVERS, round_trip_seconds=ms / 1000) as hosts:
+            results[f"{ms} ms"] = compare_calls(hosts, FAR_CALLS, bursts, other_python)
     method = (
         report.describe_environment(versions),
         f"Each time is the median of {bursts * BURST_CALLS:,} calls.",
         f"The load average before the first run was {load_average:.1f}.",
     )
     paragraphs = table_of_calls(results), caches, "\n".join(method)
-    headline = headline_of(results[DISTANT][WRITE])
+    headline = headline_of(results)
     report.publish("lone", paragraphs, rewrites=rewrites, headline=headline)
 
 

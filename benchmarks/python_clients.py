@@ -1,7 +1,8 @@
 """
 What a Python program gets from us, etcd and ZooKeeper: ``python benchmarks/python_clients.py``.
 
-Each caller has keys of its own, and talks to the leader. The callers are asyncio tasks, or threads
+Each caller has keys of its own, and talks to the leader, unless it uses ``join`` on a follower's
+host. The callers are asyncio tasks, or threads
 for kazoo. All of etcd's locks share one lease, and redis-py's lock has no fencing token.
 
 It needs etcd, ZooKeeper, and ``pip install aetcd kazoo``.
@@ -146,20 +147,27 @@ async def open_ours(directory: Path, stack: AsyncExitStack) -> Callable[[int], C
     return partial(our_caller, await stack.enter_async_context(connect_async(addresses)))
 
 
-async def joined_store(directory: Path, stack: AsyncExitStack) -> AsyncValue:
-    """Start three servers with ``join``, and return a client. They exit after the clients close."""
+async def joined_store(directory: Path, stack: AsyncExitStack, **settings: bool) -> AsyncValue:
+    """Start three servers with ``join``, and return a follower's store. They exit after it."""
     peers = [f"{LOOPBACK}:{port}" for port in free_ports(3, socket.SOCK_STREAM)]
     join = partial(join_async, peers, secret=secrets.token_hex(), timeout_seconds=START_SECONDS_MAX)
-    stores = [join(me=me, directory=directory / str(position)) for position, me in enumerate(peers)]
+    stores = [
+        join(me=me, directory=directory / str(position), settings=settings)
+        for position, me in enumerate(peers)
+    ]
     for store in stores:
         await stack.enter_async_context(store)
     await stores[0].set("ready", "1")
-    return stores[0]
+    master = (await stores[0].status())["master"]
+    addresses = {member.uid: member.client for member in await stores[0].members()}
+    return stores[1] if addresses[master] == peers[0] else stores[0]
 
 
-async def open_joined(directory: Path, stack: AsyncExitStack) -> Callable[[int], Caller]:
+async def open_joined(
+    directory: Path, stack: AsyncExitStack, **settings: bool
+) -> Callable[[int], Caller]:
     """Call through one of three replicas."""
-    return partial(our_caller, await joined_store(directory, stack))
+    return partial(our_caller, await joined_store(directory, stack, **settings))
 
 
 async def open_redis_url(directory: Path, stack: AsyncExitStack) -> Callable[[int], Caller]:
@@ -189,9 +197,10 @@ async def open_zookeeper(directory: Path, stack: AsyncExitStack) -> Callable[[in
     return partial(zookeeper_caller, client)
 
 
-SYSTEMS = {
+SYSTEMS: dict[str, Callable[..., Awaitable[Callable[[int], Caller]]]] = {
     MultipaxosSystem.name: open_ours,
     "through `join`": open_joined,
+    "the same with `lease_reads`": partial(open_joined, lease_reads=True),
     "redis-py with `redis_url`": open_redis_url,
     Etcd.name: open_etcd,
     ZooKeeper.name: open_zookeeper,

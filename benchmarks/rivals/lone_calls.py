@@ -30,6 +30,7 @@ from typing_extensions import override
 import multipaxos
 from multipaxos.recipes import Lock
 
+READ = "a read"
 WRITE = "a write"
 LOCK = "lock and unlock"
 CHANGE = "read, change and write"
@@ -127,6 +128,7 @@ class JoinedWorker(DjangoWorker):
         def count() -> None:
             counts["key"] = counts.get("key", 0) + 1
 
+        self.calls[READ] = lambda: _expect(store.get("key"), VALUE)
         self.calls[WRITE] = partial(store.set, "key", VALUE)
         self.calls[LOCK] = partial(_lock_and_unlock, Lock(store, key="lock"))
         self.calls[CHANGE] = count
@@ -160,6 +162,8 @@ class RedisWorker(DjangoWorker):
             pipeline.multi()
             pipeline.set("count", int(old or 0) + 1)
 
+        client.set("key", VALUE)
+        self.calls[READ] = lambda: _expect(client.get("key"), VALUE.encode())
         self.calls[WRITE] = partial(client.set, "key", VALUE)
         self.calls[LOCK] = partial(_lock_and_unlock, client.lock("lock", timeout=10))
         self.calls[CHANGE] = partial(client.transaction, count, "count")
@@ -183,7 +187,13 @@ class EtcdWorker(Worker):
 
         client = aetcd.Client(host, port)
         caller = etcd_caller(client, await client.lease(24 * 3600), number=0)
-        self.calls = {WRITE: caller.write, LOCK: caller.lock, CHANGE: caller.change}
+        await caller.write()
+        self.calls = {
+            READ: caller.read,
+            WRITE: caller.write,
+            LOCK: caller.lock,
+            CHANGE: caller.change,
+        }
 
     async def _time_coroutines(self, call: Callable[[], Any], count: int) -> list[float]:
         times = []
@@ -201,7 +211,7 @@ def _lock_and_unlock(lock: Any) -> None:
 
 def _expect(actual: object, expected: object) -> None:
     if actual != expected:
-        sys.exit(f"The cache has a wrong result: {actual!r:.60}")
+        sys.exit(f"A read has a wrong result: {actual!r:.60}")
 
 
 def _shared_number(path: str) -> memoryview:
