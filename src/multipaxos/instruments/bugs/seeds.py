@@ -40,6 +40,10 @@ FIRST_SEED_BY_BUG = {
     "slow-script-unchecked": 6,
     "stale-last-id": 13,
     "void-vote-kept": 15,
+    "vouch-after-lost-disk": 54,
+    "vouch-asked-too-early": 23,
+    "vouch-for-later-link": 22,
+    "vouch-from-before-restart": 24,
     "window-full-of-bids": 29,
 }
 """

@@ -154,18 +154,22 @@ class CountsOneVouch(LocalReads):
         return len(vouchers) > 1 or super()._are_enough_vouchers(vouchers)
 
 
-@_vouch_bug("vouch-of-other-members", plan=_PLAN | {"spares": 2})
-class CountsNewMembers(LocalReads):
+@_vouch_bug("vouch-of-old-members", plan=_PLAN | {"spares": 2, "seconds": 6.0, "faults": "calm"})
+class CountsOldMembers(LocalReads):
     """
-    Confirms an old result with the new members.
+    Counts vouches by the first members' quorum.
 
-    Mistake: the result was computed before the members changed, and the vouches are counted after.
-    A quorum of the new members need not meet the quorum that a rival had then.
+    Mistake: a majority of the servers in the configuration file seems enough, as it was at the
+    start. But servers have been added since, and a quorum of today's members may miss all of these.
 
     Rule: the quorums of two sets of members need not intersect (Paxos Made Simple, 3).
 
     Met: where reads and reconfiguration were each proved alone.
     """
+
+    @override
+    def _are_enough_vouchers(self, vouchers: Sequence[PeerID]) -> bool:
+        return 2 * len(vouchers) > len(self.membership.servers)
 
     @override
     def _has_same_members(self, instance: int) -> bool:

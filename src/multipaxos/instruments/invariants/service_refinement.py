@@ -226,22 +226,24 @@ class ServiceRefinementChecker(RefinementChecker):
     def _on_local_read(
         self, server: rules.Server, parent: LinkNode, read: Command, called_at: float
     ) -> None:
-        vouches = self._vouches.delivered_to(server, parent)
-        vouches[server] = self._make_vouch(server, at=called_at)
-        quorum = frozenset(
-            peer
-            for peer, vouch in vouches.items()
-            if vouch.life == parent.charter.life_of(peer)
-            and vouch.since <= parent.place
-            and self.is_after_call(vouch, called_at)
-        )
-        has_quorum = parent.charter.is_accept_quorum(quorum)
+        """Check the read with the vouches that count, or else with the lease."""
+
+        def counts(peer: rules.Server, vouch: rules.Vouch) -> bool:
+            is_member = vouch.life == parent.charter.life_of(peer)
+            covers_link = vouch.since <= parent.place
+            return is_member and covers_link and self.is_after_call(vouch, called_at)
+
+        own_vouch = self._make_vouch(server, at=called_at)
+        oldest_first = [*self._vouches.delivered_to(server), (server, own_vouch)]
+        vouches = {peer: vouch for peer, vouch in oldest_first if counts(peer, vouch)}
+        has_quorum = parent.charter.is_accept_quorum(frozenset(vouches))
         if not self.needs_vouches.get(server.uid, has_quorum):
             self.read(server, parent, read, called_at, self.usable_renewal(server, parent))
             return
-        # If too few vouches count, present them all, so that the violation names the broken rule.
-        presented = quorum if has_quorum else frozenset(vouches)
-        self.read_vouched(server, parent, read, called_at, presented, vouches)
+        # If they are too few, add the newest others, so that the violation names their flaw.
+        while oldest_first and not parent.charter.is_accept_quorum(frozenset(vouches)):
+            vouches.setdefault(*oldest_first.pop())
+        self.read_vouched(server, parent, read, called_at, frozenset(vouches), vouches)
 
     def is_after_call(self, vouch: rules.Vouch, called_at: float) -> bool:
         """Return whether *vouch* was made after a read's call."""

@@ -12,8 +12,8 @@ class VouchRecords:
 
     def __init__(self) -> None:
         self._sent: dict[Hashable, rules.Vouch] = {}
-        self._delivered: dict[rules.Run, dict[rules.Server, dict[int, rules.Vouch]]] = {}
-        """For each receiving process and each sender, the newest vouch for each ``since``."""
+        self._delivered: dict[rules.Run, dict[tuple[rules.Server, str, int], rules.Vouch]] = {}
+        """For each receiving process, the newest vouch by its sender, life and first link."""
         self._promises = defaultdict[tuple[rules.Server, str], list[tuple[float, rules.Link]]](list)
         """When each incarnation has promised, and behind which link."""
 
@@ -34,18 +34,16 @@ class VouchRecords:
         """Note that *message* has arrived, unless it was never seen to leave."""
         vouch = self._sent.get(_key(sender, message))
         if vouch is not None:
-            newest = self._delivered.setdefault(receiver.run, {}).setdefault(sender, {})
-            if newest.get(vouch.since, vouch).at <= vouch.at:
-                newest[vouch.since] = vouch
+            newest = self._delivered.setdefault(receiver.run, {})
+            statement = sender, vouch.life, vouch.since
+            if newest.get(statement, vouch).at <= vouch.at:
+                newest[statement] = vouch
 
-    def delivered_to(
-        self, receiver: rules.Server, parent: rules.Link
-    ) -> dict[rules.Server, rules.Vouch]:
-        """Return each sender's newest vouch, preferably one that holds behind *parent*."""
-        return {
-            sender: max(vouches.values(), key=lambda vouch: (vouch.since <= parent.place, vouch.at))
-            for sender, vouches in self._delivered.get(receiver.run, {}).items()
-        }
+    def delivered_to(self, receiver: rules.Server) -> list[tuple[rules.Server, rules.Vouch]]:
+        """Return the vouches that the process of *receiver* has got, oldest first."""
+        newest = self._delivered.get(receiver.run, {})
+        vouches = ((sender, vouch) for (sender, _, _), vouch in newest.items())
+        return sorted(vouches, key=lambda pair: pair[1].at)
 
 
 def _key(sender: rules.Server, message: Vouch) -> Hashable:
