@@ -130,3 +130,29 @@ def test_patroni_keeps_its_leader_beside_busy_redis_clients(cluster, monkeypatch
             view = dcs.get_cluster()
             assert view.leader.name == "a"
             assert dcs.update_leader(view, None)
+
+
+@pytest.mark.parametrize(
+    "has_slow_disks, hop_seconds, cut_seconds",
+    [(True, 0.0002, 2), (True, 0.001, 2), (False, 0.005, 0.05)],
+    ids=["slow disks", "slow disks and pipelining", "full window"],
+)
+def test_a_follower_that_fell_behind_catches_up_under_a_steady_load(
+    monkeypatch, has_slow_disks, hop_seconds, cut_seconds
+):
+    """A round trip brings it one full link, and the master decides at least as many meanwhile."""
+    monkeypatch.setattr(Cluster, "hop_seconds", hop_seconds)
+    cluster = Cluster()
+    follower, other_follower = cluster.followers
+    if has_slow_disks:
+        slow_down_disks(cluster)
+    clients = start_crowd(cluster, connector(cluster, "master"), 64)
+    cluster.cut_off = {follower}
+    cluster.run(cut_seconds)
+    cluster.cut_off = set()
+
+    cluster.run(20 * cut_seconds)
+
+    link, other_link = (cluster.servers[uid].replica.instance for uid in (follower, other_follower))
+    assert link >= other_link - 1
+    assert sum(count_writes(cluster, clients, seconds=cut_seconds)) > 0

@@ -1,5 +1,7 @@
 """Tests of replay, the strategy that catches up a lagging server with recent links."""
 
+from dataclasses import replace
+
 import pytest
 from tests.chain.support import (
     CHAIN_ID,
@@ -433,3 +435,53 @@ def test_no_server_stays_behind_on_a_lossy_network(seed: int) -> None:
     assert counts["Decided"] > 0
     assert counts["CatchUp"] == 0
     assert len(trace_events(cluster, "learned", since=began)) > 0
+
+
+# ------------------------------------------------------------------------------ postponing messages
+
+B1 = ProposalID(1, "B")
+
+
+def follower_of_b() -> ManualReplica:
+    """Return a server at link 1, whose master is B."""
+    state = stored_state()
+    return new_server(
+        state=replace(state, snapshot=replace(state.snapshot, master=LINK_ELECTING_B))
+    )
+
+
+def test_a_follower_votes_on_a_postponed_request_once_it_has_the_missed_links() -> None:
+    server = follower_of_b()
+    server.receive(Accept(proposal_id=B1, value=Y), instance=2)
+    server.receive(Accept(proposal_id=B1, value=Z), instance=3)
+
+    server.receive(decided_message(X, Y), instance=3)
+
+    assert (server.state.instance, server.state.acceptor.accepted_value) == (3, Z)
+
+
+def test_only_the_masters_requests_are_postponed() -> None:
+    server = follower_of_b()
+    server.receive(Accept(proposal_id=ProposalID(2, "C"), value=Y), sender="C", instance=2)
+
+    server.receive(decided_message(X), instance=2)
+
+    assert server.state.acceptor.accepted_value is None
+
+
+@pytest.mark.parametrize(
+    "limit, value",
+    [("POSTPONED_MESSAGES_MAX", 1), ("KEPT_CHARACTERS_MAX", 2 * replay.OVERHEAD_CHARACTERS)],
+)
+def test_the_oldest_postponed_message_is_dropped_at_a_limit(
+    monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+) -> None:
+    monkeypatch.setattr(replay, limit, value)
+    server = follower_of_b()
+    server.receive(Accept(proposal_id=B1, value=Y), instance=2)
+    server.receive(Accept(proposal_id=B1, value=Z), instance=3)
+
+    server.receive(decided_message(X), instance=2)
+    assert server.state.acceptor.accepted_value is None
+    server.receive(decided_message(Y, since=2), instance=3)
+    assert server.state.acceptor.accepted_value == Z

@@ -65,6 +65,13 @@ class SpeedHooks(BaseReplicatedValue):
     def tag_decided(self, tag: str) -> None:
         """Handle the decision of the link with *tag*. Does nothing by default."""
 
+    def postpone(self, envelope: Envelope, number: int, link: Link | None) -> None:
+        """
+        Receive *envelope* again once this server has caught up. Does nothing by default.
+
+        The message is about the link *number*, and proposes *link*, if any.
+        """
+
     def _members_since(self) -> int:
         """Return the link of the last change to the charter."""
         return 0 if self.snapshot.charter is None else self.snapshot.charter.since

@@ -320,6 +320,8 @@ class Pipelining(SpeedHooks):
         refusal = self.early_refusal(proposal_id, message)
         if refusal is not None:
             self.note_refusal(message, refusal, sender=envelope.sender)
+            if envelope.instance > self.instance:
+                self.postpone(envelope, message.link, message.value)
         elif message.link == self.instance:
             self.receive_late(Accept(proposal_id=proposal_id, value=message.value))
         else:

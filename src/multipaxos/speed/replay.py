@@ -7,9 +7,9 @@ from typing import Any, ClassVar
 
 from typing_extensions import override
 
-from composable_paxos import PeerID
+from composable_paxos import Accept, PeerID
 from multipaxos.chain.links import DecidedLink, Founding, Link, Snapshot, Updates
-from multipaxos.chain.messages import Decided
+from multipaxos.chain.messages import Decided, Envelope, Sync
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.chunking import count_characters
 from multipaxos.machines.keyspace.flat_view import entry_count
@@ -33,6 +33,10 @@ LARGE_LINKS_PER_MESSAGE = 4
 """How many large links share a message. With only one, a server would never gain on a master."""
 OVERHEAD_CHARACTERS = 160
 """The estimated size of an update without its command, or of any other link."""
+POSTPONED_MESSAGES_MAX = 2 * KEPT_LINKS_MAX
+"""How many messages a lagging server keeps. With pipelining, a link takes two."""
+POSTPONED_MESSAGES_PER_STEP = 32
+"""How many of them are handled after each new message, so that no event takes long."""
 
 
 class Replaying(SpeedHooks):
@@ -41,6 +45,11 @@ class Replaying(SpeedHooks):
 
     At full speed a single lost message puts a server behind, which it sees from the next message.
     One round trip later it has the missed links, however large the state is.
+
+    Under a steady load, the master may decide more links in that round trip than one message holds.
+    So a lagging server keeps the master's messages about later links, and handles them when it gets
+    there, as if the network had delayed them. It then needs help only with the links that it has
+    really missed.
     """
 
     # It is not part of textbook Paxos, and the model checker adds it only on request.
@@ -59,6 +68,14 @@ class Replaying(SpeedHooks):
         """The link that removed each former member, if this server has applied that link."""
         self._admission_links: dict[PeerID, int] = {}
         """The link that made each later member a voter, in the same way."""
+        self._postponed: dict[tuple[int, str], tuple[Envelope, int]] = {}
+        """The messages from ahead with their sizes, oldest first, by link and type of message."""
+        self._postponed_characters = 0
+
+    @override
+    def is_steady(self) -> bool:
+        # The fast path does not handle postponed messages.
+        return not self._postponed and super().is_steady()
 
     # -- keeping -----------------------------------------------------------------------------------
 
@@ -107,6 +124,52 @@ class Replaying(SpeedHooks):
         self.recent_links.clear()
         self.kept_characters = 0
         super().install(instance, founding, snapshot)
+
+    # -- postponing messages while this server lags ------------------------------------------------
+
+    @override
+    def receive_from_ahead(self, envelope: Envelope) -> None:
+        super().receive_from_ahead(envelope)
+        if isinstance(envelope.message, Accept):
+            self.postpone(envelope, envelope.instance, envelope.message.value)
+
+    @override
+    def receive_sync(self, envelope: Envelope, message: Sync) -> None:
+        super().receive_sync(envelope, message)
+        if envelope.instance > self.instance:
+            self.postpone(envelope, envelope.instance, None)  # It may announce a decision.
+
+    @override
+    def postpone(self, envelope: Envelope, number: int, link: Link | None) -> None:
+        super().postpone(envelope, number, link)
+        key = number, type(envelope.message).__name__
+        if envelope.sender != self.master or key in self._postponed:
+            return
+        size = 0 if link is None else link_characters(link, ARGUMENT_CHARACTERS_MIN)
+        self._postponed[key] = envelope, size
+        self._postponed_characters += size
+        while (
+            len(self._postponed) > POSTPONED_MESSAGES_MAX
+            or self._postponed_characters > KEPT_CHARACTERS_MAX
+        ):
+            self._drop_oldest_postponed()
+
+    @override
+    def receive(self, envelope: Envelope) -> None:
+        """Handle *envelope*, and then the postponed messages whose turn has come."""
+        super().receive(envelope)
+        for _ in range(min(len(self._postponed), POSTPONED_MESSAGES_PER_STEP)):
+            (number, _), (oldest, _) = next(iter(self._postponed.items()))
+            self.take_hint(oldest)  # It may decide the current link, and so be due.
+            if oldest.instance > self.instance:
+                break
+            self._drop_oldest_postponed()
+            if number >= self.instance:
+                super().receive(oldest)
+
+    def _drop_oldest_postponed(self) -> None:
+        _, size = self._postponed.pop(next(iter(self._postponed)))
+        self._postponed_characters -= size
 
     # -- catching up a peer ------------------------------------------------------------------------
 
