@@ -20,7 +20,7 @@ def connect_store(cluster: Cluster, timeout_seconds: float = TIMEOUT_SECONDS) ->
     uids = {server.options.client_address.endpoint: uid for uid, server in cluster.servers.items()}
     pool = build_pool(
         list(map(format_endpoint, uids)),
-        lambda _: _VirtualBackend(cluster, uids),
+        lambda _: VirtualBackend(cluster, uids),
         name="store",
         password=None,
         tls_files=(None, None, None),
@@ -30,8 +30,11 @@ def connect_store(cluster: Cluster, timeout_seconds: float = TIMEOUT_SECONDS) ->
     return connect_pool(pool, timeout_seconds)
 
 
-class _VirtualBackend(IOBackend):
+class VirtualBackend(IOBackend):
+    """Connects to the servers of *cluster*, whose *uids* are given by address, without delay."""
+
     def __init__(self, cluster: Cluster, uids: dict[Endpoint, str]) -> None:
+        """Start without a connection."""
         super().__init__(clock=cluster.reactor.seconds)
         self._cluster = cluster
         self._uids = uids

@@ -12,7 +12,7 @@ from tests.statuses import typed
 from multipaxos.client import NotReachableError
 from multipaxos.django import copy_conditions
 from multipaxos.django.local_copies import Copies
-from multipaxos.system import change_table
+from multipaxos.system import change_table, shared_memory
 from multipaxos.system.change_table import FILE_NAME, ChangeTable, why_unsupported
 
 pytestmark = pytest.mark.skipif(why_unsupported() is not None, reason="no table on this computer")
@@ -98,7 +98,7 @@ def test_a_new_server_outdates_all_copies(replica, tmp_path):
 
 
 def test_a_server_with_another_clock_never_writes_to_an_open_table(replica, tmp_path, monkeypatch):
-    monkeypatch.setattr(change_table, "clock_name", lambda: "a day ahead")
+    monkeypatch.setattr(shared_memory, "clock_name", lambda: "a day ahead")
 
     ChangeTable.create(tmp_path, [15]).set_usable_until(87_400)
 
@@ -133,7 +133,7 @@ def test_a_path_that_now_leads_to_another_file_is_not_opened(tmp_path):
 
 def test_a_table_of_another_clock_is_not_opened(tmp_path, monkeypatch):
     ChangeTable.create(tmp_path, [15])
-    monkeypatch.setattr(change_table, "clock_name", lambda: "another boot")
+    monkeypatch.setattr(shared_memory, "clock_name", lambda: "another boot")
 
     assert ChangeTable.open(tmp_path) is None
 

@@ -24,6 +24,7 @@ from multipaxos.joining.python_environment import check_uwsgi, is_frozen
 from multipaxos.joining.settings import JoinSettings, StringOrList, is_isolated, read_settings
 from multipaxos.joining.supervisor import Supervisor
 from multipaxos.joining.tls import SharedSecretTlsConnector, build_server_list
+from multipaxos.joining.tuning import LEASE_READS
 
 if TYPE_CHECKING:
     from multipaxos.client.async_value import AsyncStore
@@ -206,6 +207,9 @@ def _join(
     if is_first_call and is_isolated():
         _await_private_server(settings)
     pool.servers.explain_outage = supervisor.explain_outage
+    # A master that reads under its lease answers at once, so the own server would only add a hop.
+    if settings.tuning.get(LEASE_READS) is not True:
+        pool.route.inviting_server = supervisor.inviting_server
     store = store_type(pool, timeout_seconds=seconds)
     store._make_pool = partial(_build_pool, make_backend, settings)  # noqa: SLF001 - only join sets it
     return store

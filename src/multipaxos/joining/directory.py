@@ -17,6 +17,7 @@ directory of the server ``app-0`` holds:
 - ``cluster.key``, ``ca.pem`` and ``replica.pem``: derived from the secrets. They do not expire.
 - ``secret``: the generated secret, if none was given.
 - ``server.log``, ``server.log.1`` and ``server.note``: the log and the status file.
+- ``server.invitation``: where the running server keeps its invitation, in shared memory.
 - ``join.lock``, ``proxy.lock`` and ``cache-N.lock``: the lock files.
 
 On Linux, ``join`` writes nothing elsewhere. A client's directory need not be writable, except for

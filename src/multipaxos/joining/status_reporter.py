@@ -21,6 +21,8 @@ from multipaxos.joining.directory import (
     write_file,
     write_status,
 )
+from multipaxos.joining.invitation import Invitation
+from multipaxos.joining.inviter import Inviter
 from multipaxos.joining.peer_list import Entry, format_entries
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.node.status import WAITS_TO_BE_ADDED
@@ -87,6 +89,8 @@ class ReplicaStatusReporter:
             server.log.warning_event("founding alone", text)
         if warning := slow_map_warning():  # The application sees only warnings, not the banner.
             server.log.warning_event("slow map", warning)
+        if invitation := Invitation.create(self._directory):
+            Inviter(server, invitation.renew).poll()
         self._poll(server)
 
     def on_failed(self, reason: str, *, is_permanent: bool) -> None:

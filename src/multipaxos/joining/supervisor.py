@@ -17,6 +17,7 @@ from contextlib import suppress
 from math import inf
 from weakref import WeakSet
 
+from multipaxos.client.servers import Endpoint
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.advice import two_voters_warning
@@ -40,11 +41,13 @@ from multipaxos.joining.identity import (
     find_local_entry,
     read_directory_owner,
 )
+from multipaxos.joining.invitation import Invitation
 from multipaxos.joining.launch import launch_server
 from multipaxos.joining.log_forwarding import forward_log
 from multipaxos.joining.peer_list import Entry, format_entries
 from multipaxos.joining.proxy_supervisor import ProxySupervisor
 from multipaxos.joining.settings import CLUSTER_NAME, DISABLE_SERVER_VARIABLE, JoinSettings
+from multipaxos.system import shared_memory
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.forking import reset_after_fork
@@ -94,6 +97,9 @@ class Supervisor:
         self._proxy = ProxySupervisor(self._directory)
         self._databases = UsedDatabases()
         self._has_server = False
+        self._invitation: Invitation | None = None
+        # This also imports a codec, which the thread must not do.
+        self._may_be_invited = shared_memory.is_supported()
         self._is_log_forwarder = False
         self._has_launched = False
         self._apply_settings(settings)
@@ -153,6 +159,14 @@ class Supervisor:
             return not status.failure
         # For a moment, the file still has the status of the previous server.
         return status.trouble == STARTING or status.has_ended
+
+    def inviting_server(self) -> Endpoint | None:
+        """Return the address of this replica's server, if it invites the stores now."""
+        invitation = self._invitation
+        entry = self._local_entry
+        if invitation is not None and invitation.is_valid and isinstance(entry, Entry):
+            return entry.host, entry.port
+        return None
 
     def owns_store(self, store: object) -> bool:
         """Return whether *store* is an open store of this replica."""
@@ -277,6 +291,7 @@ class Supervisor:
             self._handle_server_start_or_exit()
         if self._has_server and self._local_entry is not None:
             self._check_running_server()
+            self._reopen_lapsed_invitation()
         elif boot_seconds() >= self._next_launch_check_at:
             self._launch_if_needed()
 
@@ -324,6 +339,11 @@ class Supervisor:
             self._log_once(logging.WARNING, self._problem, from_any_process=True)
         else:
             self._problem = ""
+
+    def _reopen_lapsed_invitation(self) -> None:
+        """Look for the invitation of a new server. No call does that, as the disk may be slow."""
+        if self._may_be_invited and self.inviting_server() is None:
+            self._invitation = Invitation.open(self._directory)
 
     def _launch_if_needed(self) -> None:
         """Start this replica's server, if it should have one and has none."""

@@ -1,6 +1,11 @@
-"""Finds the master among a client's addresses. Requests that go there need not be forwarded."""
+"""
+Chooses the server to which a client sends its commands.
 
-from collections.abc import Sequence
+That is the master, because requests that go there need not be forwarded. But a store of ``join``
+uses the server on its own host for as long as that server invites it.
+"""
+
+from collections.abc import Callable, Sequence
 from math import inf
 
 from multipaxos.client.member_list import MemberList
@@ -19,6 +24,8 @@ class MasterRoute:
     """Tracks which of *endpoints* is the master. This is only a hint, so threads need no lock."""
 
     def __init__(self, endpoints: Sequence[Endpoint]) -> None:
+        self.inviting_server: Callable[[], Endpoint | None] = lambda: None
+        """Returns the server on the client's own host while that invites it. ``join`` sets this."""
         self.target: Endpoint | None = None
         """The master's known or possible address; None if connections should not move."""
         self.was_used = False
@@ -28,6 +35,12 @@ class MasterRoute:
         """The id of the server that last answered at each address."""
         self._backoffs: dict[Endpoint, tuple[float, float]] = {}
         """Until when each address is avoided, and how long its next backoff would be."""
+        self._own_server_retry_at = -inf
+
+    def own_server(self, now: float) -> Endpoint | None:
+        """Return the inviting server, unless it has just failed a request."""
+        server = self.inviting_server()
+        return server if server in self._endpoints and now >= self._own_server_retry_at else None
 
     def update_target(self, server: Endpoint, member_list: MemberList, now: float) -> None:
         """Choose the target from the *member_list* that *server* has just reported."""
@@ -48,7 +61,9 @@ class MasterRoute:
         return retry_at <= now
 
     def record_failure(self, server: Endpoint, now: float) -> None:
-        """Back off from *server*, if it is the target."""
+        """Back off from *server*, if it is the target or the inviting server."""
+        if server == self.inviting_server():
+            self._own_server_retry_at = now + BACKOFF_SECONDS
         if server == self.target:
             _, seconds = self._backoffs.get(server, (now, BACKOFF_SECONDS))
             self._backoffs[server] = now + seconds, min(2 * seconds, BACKOFF_SECONDS_MAX)

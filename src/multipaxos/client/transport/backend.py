@@ -24,6 +24,8 @@ A = TypeVar("A")
 P = ParamSpec("P")
 
 RECEIVE_BYTES = 65_536
+PATIENCE_SECONDS = 0.1
+"""How often a wait that may be given up early asks whether to go on."""
 
 INCOMPLETE = object()
 """The parser returns this while a reply is incomplete."""
@@ -120,9 +122,12 @@ class IOBackend(ABC):
             self.disconnect()
             raise NoReplyError(describe_error(error)) from error
 
-    async def receive(self, deadline: float) -> Any:
+    async def receive(self, deadline: float, should_wait: Callable[[], bool] | None = None) -> Any:
         """
         Return the next reply. An error reply is returned as a hiredis.ReplyError, not raised.
+
+        If *should_wait* is given, it is called every PATIENCE_SECONDS of silence. Once it returns
+        false, the wait ends as if the deadline had passed.
 
         Raises NoReplyError if the connection breaks or the deadline passes, and ProtocolError for
         an invalid reply. In these cases the connection is closed, so that a late reply cannot be
@@ -131,7 +136,15 @@ class IOBackend(ABC):
         try:
             while (reply := self._parser.gets()) is INCOMPLETE:
                 connection = self._require_connection()
-                received = await self._read(connection, self._seconds_until(deadline))
+                seconds = self._seconds_until(deadline)
+                if should_wait is not None:
+                    seconds = min(seconds, PATIENCE_SECONDS)
+                try:
+                    received = await self._read(connection, seconds)
+                except TimeoutError:
+                    if should_wait is not None and should_wait():
+                        continue
+                    raise
                 if not received:
                     raise ConnectionResetError(0, "the server closed the connection")
                 self._parser.feed(received)

@@ -245,6 +245,11 @@ class ConnectivityMonitor:
         """Return the peers that have left the last probes unanswered."""
         return {uid for uid, polls in self._silent_polls.items() if polls >= TIMEOUT_POLLS}
 
+    def is_behind(self) -> bool:
+        """Return whether this server has yet to reach a link that a peer has reported."""
+        instance = self._replica.instance
+        return any(reply.instance > instance for reply in self._current_replies().values())
+
     def has_master_behind_partition(self) -> bool:
         """Return whether the master is unresponsive, but peers still relay its lease renewals."""
         is_unresponsive = self._silent_polls[self._replica.master or ""] >= TIMEOUT_POLLS
@@ -287,9 +292,8 @@ class ConnectivityMonitor:
 
         A server that is applying a slow link in the background is not stuck.
         """
-        instance = self._replica.instance
-        is_behind = any(reply.instance > instance for reply in self._current_replies().values())
-        return is_behind and instance == self._instance and not self._replica.is_applying
+        replica = self._replica
+        return self.is_behind() and replica.instance == self._instance and not replica.is_applying
 
     def _current_replies(self) -> dict[PeerID, ProbeReply]:
         """
