@@ -28,12 +28,12 @@ from multipaxos.chain.links import Outcome, Unknown
 from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
 from multipaxos.front_end.commands.script_sources import SourceCache
 from multipaxos.front_end.port.submitter import RequestSubmitter
+from multipaxos.instruments.invariants.patching import patch_globals, resolve_path
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.campaigns.shrink import Shrinker
 from multipaxos.instruments.simulation.nemesis.fault_plan import PermanentFailure
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.instruments.simulation.redis.patching import patch_globals, resolve_path
 from multipaxos.instruments.simulation.workloads.redis.client_operations import (
     OPERATION_WEIGHTS,
     WORKLOAD_PROFILES,

@@ -18,6 +18,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.bugs import compose_with
+from multipaxos.instruments.invariants.conformance.constants import constants_for_header
 from multipaxos.instruments.invariants.linearizability import UndecidedError, check_linearizable
 from multipaxos.instruments.invariants.names import LINEARIZABLE, PROGRESS
 from multipaxos.instruments.invariants.step_coverage import SPEC_STEP_PREREQUISITES
@@ -47,6 +48,7 @@ from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient, client_history
 from multipaxos.instruments.simulation.workloads.commands import CommandGenerator
 from multipaxos.instruments.simulation.workloads.copies import CopyWorkload
+from multipaxos.instruments.simulation.workloads.redis.thresholds import choose_thresholds
 from multipaxos.instruments.simulation.workloads.schedule import Request, split_by_client
 from multipaxos.machines import find_machine
 from multipaxos.machines.guard import READ_CHANGES_STATE
@@ -182,6 +184,8 @@ class RandomRun:
         swarm = self.swarm = plan.swarm
         # Build the class from the plan's strategies and its deliberate bug.
         replica_class = replica_class or compose_with(plan.strategies, plan.bug)
+        lowered, _ = choose_thresholds(plan.seed) if plan.has_redis_clients else ({}, [])
+        constants = constants_for_header(lowered)
         self.cluster = SimulatedCluster(
             plan.uids,
             seed=plan.seed,
@@ -199,7 +203,7 @@ class RandomRun:
             weather=self.fault_plan.network,
             rates=random_clock_rates(plan.seed, plan.uids, plan.clock_error),
             traced=plan.traced,
-            about={"command": plan.command_line(), "bug": plan.bug},
+            about={"command": plan.command_line(), "bug": plan.bug, **constants},
             disks=disks,
             observers=observers,
             audited=audited,

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from multipaxos.chain.links import Link, Nothing
 from multipaxos.chain.settings import Settings
+from multipaxos.instruments.invariants.conformance.constants import traced_constants
 from multipaxos.instruments.invariants.conformance.gaps import find_gaps
 from multipaxos.instruments.invariants.conformance.merge import CausalMerge, MergedTrace
 from multipaxos.instruments.invariants.conformance.stale_reads import (
@@ -45,6 +46,7 @@ from multipaxos.instruments.invariants.names import (
     STEPS_ALLOWED,  # The servers refine the formal specification.
     VALUE_IS_SAFE,
 )
+from multipaxos.instruments.invariants.patching import patch_globals
 from multipaxos.instruments.invariants.quorums import format_names
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.execution.pipelined import unwrap_machine
@@ -135,7 +137,8 @@ def check_parsed_traces(
     on_progress: Callable[[int], None] = lambda _events: None,
 ) -> Verdict:
     """Do what :func:`judge` does, for traces that were read and validated already."""
-    return _TraceChecker(traces, traced_state_machine(traces, machine)).run(on_progress)
+    with patch_globals(traced_constants(traces)):
+        return _TraceChecker(traces, traced_state_machine(traces, machine)).run(on_progress)
 
 
 class _TraceChecker:

@@ -23,6 +23,7 @@ from random import Random
 
 from typing_extensions import override
 
+from multipaxos.instruments.invariants.patching import patch_globals
 from multipaxos.instruments.simulation.operations.runbook import Runbook
 from multipaxos.instruments.simulation.operations.schedule import OperatorStep, StepKind
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -45,7 +46,6 @@ from multipaxos.instruments.simulation.recipes.workloads import (
     SharedRunState,
     Workload,
 )
-from multipaxos.instruments.simulation.redis.patching import patch_globals
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.keyspace.quota import MIB, size_of
 from multipaxos.recipes.execution.calls import log

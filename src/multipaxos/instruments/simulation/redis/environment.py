@@ -16,8 +16,8 @@ from types import SimpleNamespace
 
 from multipaxos.configuration.config import built_in_config
 from multipaxos.configuration.users import User
+from multipaxos.instruments.invariants.patching import patch_globals
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.redis.patching import patch_globals
 from multipaxos.instruments.simulation.redis.reactor import SimulatedEpoll
 from multipaxos.instruments.simulation.redis.threads import in_thread
 from multipaxos.instruments.simulation.servers.assembly import CLUSTER

@@ -1,4 +1,4 @@
-"""Replaces constants and sources of randomness in a real server's modules, for one simulation."""
+"""Replaces constants and sources of randomness in a real server's modules, for a run or a check."""
 
 import sys
 from collections.abc import Iterator, Mapping
