@@ -29,3 +29,17 @@ def test_an_absolute_time_may_be_proposed_as_a_duration() -> None:
     result = CliRunner().invoke(main, command.split())
 
     assert result.exit_code == 0, result.output
+
+
+def test_a_request_that_was_made_for_a_copy_is_not_applied_twice_by_the_original() -> None:
+    """A client meets the copy in a drill. The original remembers only one client's session."""
+    command = (
+        "simulate --seed 108164877 --servers 1 --seconds 34.5 --faults calm --elect-master "
+        "--state-machine dictionary --sessions 1 --storage log --clients 1 --founded --spares 4 "
+        "--operations --variety 625430705 --keep-faults 2000001,2000004,2000007-2000008 "
+        "--keep-requests 11,16"
+    )
+
+    result = CliRunner().invoke(main, command.split())
+
+    assert result.exit_code == 0, result.output

@@ -34,6 +34,16 @@ Request: TypeAlias = tuple[RequestID, Command, int | None]
 HELD_MAX = 10_000
 """The most updates that may wait for a slow script without counting against ``queue_max``."""
 
+FROM_OTHER_CHAIN = busy_refusal(
+    "the request was made for another chain, whose links are far ahead of this server's"
+)
+"""
+The answer to a request whose *since* cannot be a link of this chain, as if it was made for a copy.
+
+The chain could never say that it has forgotten such a request, so a retry could be applied again
+(AppliedOnce). The refusal is not final, because this server may have yet to join a restored chain.
+"""
+
 _since_of = attrgetter("since")
 
 
@@ -71,7 +81,10 @@ class RequestQueue(ChainPosition):
         for request_id, command, since in requests:
             self._awaiting_answer.add(request_id)
             earliest_link = self.instance if since is None else since
-            updates.append(Update(request_id=request_id, command=command, since=earliest_link))
+            if earliest_link - self.instance > self.settings.instance_jump_max:
+                self.answer(request_id, FROM_OTHER_CHAIN)
+            else:
+                updates.append(Update(request_id=request_id, command=command, since=earliest_link))
         return updates
 
     def withdraw_update(self, request_id: RequestID) -> None:

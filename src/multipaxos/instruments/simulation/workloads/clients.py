@@ -98,7 +98,9 @@ class SimulatedClient:
 
     def _on_answer(self, request: Request) -> None:
         if self.call is not None and isinstance(self.call.outcome, Chosen):
-            self._highest_link_seen = max(self._highest_link_seen, self.call.outcome.link)
+            # With a link of a copy, the original would refuse all further requests of this client.
+            if self.call.chain is None or not self.call.chain.is_copy:
+                self._highest_link_seen = max(self._highest_link_seen, self.call.outcome.link)
             self.on_committed(request)
         delay_seconds = self.late_retry_delay(request)
         if self.call is not None and delay_seconds is not None:
