@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from multipaxos.instruments.bugs import BUGS, Bug
+from multipaxos.instruments.bugs import BUGS, Bug, find_bug
 from multipaxos.instruments.bugs.seeds import FIRST_SEED_BY_BUG
 from multipaxos.instruments.invariants.names import STEPS_ALLOWED
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -130,3 +130,13 @@ def test_random_runs_find_each_bug_within_a_few_seeds(bug: Bug) -> None:
     assert violation.name in (*bug.breaks, STEPS_ALLOWED)
     plan_without_bug = replace(plan, seed=seed, bug=None, seconds=min(plan.seconds, seconds))
     assert find_violation(plan_without_bug) is None
+
+
+@pytest.mark.slow
+def test_no_stale_read_is_provoked_for_a_link_whose_deciding_vote_is_not_saved_yet() -> None:
+    """In this run, a disk stalls while a server has learned a link only in its memory."""
+    plan = replace(plan_for_bug(find_bug("group-read-as-read")), seed=5)
+
+    found = find_violation(plan)
+
+    assert found is None or found[0].name in find_bug("group-read-as-read").breaks

@@ -57,7 +57,9 @@ class StaleReadProber:
 
     def _check_for_link(self) -> None:
         link_counts = {server.uid: server.replica.instance for server in self._cluster.live()}
-        learned = max(link_counts.values(), default=0)
+        # While its save stalls, a server may be past a link that is not chosen without its vote.
+        chosen_count = self._cluster.invariants.applied.model.length
+        learned = min(max(link_counts.values(), default=0), chosen_count)
         if learned <= self._learned_links:
             return
         before = self._keys
