@@ -9,7 +9,7 @@ from tests.runtime.test_peer_tcp import accept_message, read_frames
 
 from composable_paxos import ProposalID
 from multipaxos.chain.links import DecidedLink
-from multipaxos.chain.messages import Decided
+from multipaxos.chain.messages import Decided, Sync
 from multipaxos.runtime.peers import stream_sender
 from multipaxos.speed.pipelining import AcceptEarly
 
@@ -35,6 +35,20 @@ def test_an_accept_is_dropped_only_if_both_servers_are_beyond_it(
     server.receive(ACCEPT_FOR_LINK_5)
 
     assert (ACCEPT_FOR_LINK_5 in server.received) == is_delivered
+
+
+@pytest.mark.parametrize("proposer, is_delivered", [("B", False), ("C", True)])
+def test_an_overtaken_sync_is_dropped_if_it_only_announces_a_decision(proposer, is_delivered):
+    """A follower's Sync asks for help, and may be lower than before because it has restarted."""
+    server = MessengerHarness(position=("", 9))
+    sync = replace(
+        envelope_to_a(instance=5), message=Sync(votes_from=0), decided_by=ProposalID(1, proposer)
+    )
+
+    server.receive(envelope_to_a(instance=9))
+    server.receive(sync)
+
+    assert (sync in server.received) == is_delivered
 
 
 def test_other_overtaken_messages_are_delivered():

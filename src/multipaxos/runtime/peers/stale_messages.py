@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable
 
 from composable_paxos import Accept, ProposalID
-from multipaxos.chain.messages import Decided, Envelope
+from multipaxos.chain.messages import Decided, Envelope, Sync
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.speed.pipelining import AcceptEarly
 
@@ -20,12 +20,13 @@ DECISIONS_MAX = 1024
 """How many of a connection's recent messages that carry a decision are remembered."""
 
 
-class StaleAcceptFilter:
+class OvertakenMessageFilter:
     """
-    Recognizes Accept messages that newer messages of their sender have overtaken.
+    Recognizes a proposer's requests and announcements that its newer messages have overtaken.
 
-    After a cut or a pause, a follower may get hundreds of them. Each looks as if the master were
-    behind, so the protocol would answer each with a catch-up.
+    After a cut or a pause, a follower may get thousands of them. Each looks as if the master were
+    behind, so the protocol would answer each with a catch-up. That takes longer than the master
+    needs for a new message, so the follower would never reach the end of its socket's queue.
     """
 
     def __init__(self, own_link: Callable[[], int]) -> None:
@@ -34,12 +35,13 @@ class StaleAcceptFilter:
         """Each peer's link, and when the peer last reported it."""
 
     def is_stale(self, envelope: Envelope, *, now: float) -> bool:
-        """Note the sender's link; return whether this is an Accept that both servers are beyond."""
+        """Note the sender's link; return whether this is such a message, of a link behind both."""
         link, reported_at = self._positions.get(envelope.sender, (0, now))
         if envelope.instance >= link or now > reported_at + POSITION_SECONDS_MAX:
             self._positions[envelope.sender] = envelope.instance, now
             return False
-        return type(envelope.message) is Accept and envelope.instance < self._own_link()
+        is_from_proposer = type(envelope.message) is Accept or _is_announcement(envelope)
+        return is_from_proposer and envelope.instance < self._own_link()
 
 
 class RepeatedLinkFilter:
@@ -99,6 +101,13 @@ class RepeatedLinkFilter:
 
     def _is_on_its_way(self, end: int) -> bool:
         return end > self._sent_bytes - self._undelivered_bytes()
+
+
+def _is_announcement(envelope: Envelope) -> bool:
+    """Return whether *envelope* only says that its sender's proposal was chosen."""
+    proposal_id = envelope.decided_by
+    is_own_decision = proposal_id is not None and proposal_id.uid == envelope.sender
+    return is_own_decision and type(envelope.message) is Sync
 
 
 def _proposal_in(envelope: Envelope, message: Accept | AcceptEarly) -> tuple[int, ProposalID]:
