@@ -2,6 +2,7 @@
 
 import gc
 import os
+from functools import partial
 from math import inf
 from pathlib import Path
 from statistics import median
@@ -10,13 +11,16 @@ import pytest
 from harness.virtual.cluster import Cluster
 from harness.virtual.store import VirtualBackend
 
+from multipaxos import Store
 from multipaxos.client.servers import Servers
 from multipaxos.client.sessions.master_route import MasterRoute
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.value import connect_pool
-from multipaxos.joining import invitation
+from multipaxos.joining import api, invitation
 from multipaxos.joining.invitation import Invitation
 from multipaxos.joining.inviter import Inviter
+from multipaxos.joining.settings import read_settings
+from multipaxos.joining.supervisor import Supervisor
 from multipaxos.system import shared_memory
 
 HOP_SECONDS = 0.001
@@ -272,6 +276,24 @@ def test_a_store_keeps_writing_through_a_failover(replica):
     assert first < 1.5
     assert max(later) < 10 * ROUND_TRIP_SECONDS
     assert replica.asked == replica.uid
+
+
+@pytest.mark.parametrize(
+    "settings, is_invited",
+    [({}, True), ({"lease_reads": False}, True), ({"lease_reads": True}, False)],
+)
+def test_only_a_store_with_lease_reads_ignores_the_invitation(
+    tmp_path, monkeypatch, settings, is_invited
+):
+    monkeypatch.setattr(api, "supervisors", {})
+    monkeypatch.setattr(api, "is_isolated", lambda: False)
+    monkeypatch.setattr(Supervisor, "register_pool", lambda *_: None)
+    monkeypatch.setattr(Supervisor, "inviting_server", lambda _: ("app-0", 7001))
+    load_settings = partial(read_settings, "app-0", "app-0", "s" * 32, tmp_path, settings=settings)
+
+    store = api._join(Store, lambda _: None, load_settings, 5)  # noqa: SLF001 - join would isolate
+
+    assert (store._pool.route.own_server(0) is not None) == is_invited  # noqa: SLF001
 
 
 @needs_shared_memory
