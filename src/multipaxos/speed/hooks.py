@@ -65,7 +65,7 @@ class SpeedHooks(BaseReplicatedValue):
     def tag_decided(self, tag: str) -> None:
         """Handle the decision of the link with *tag*. Does nothing by default."""
 
-    def postpone(self, envelope: Envelope, number: int, link: Link | None) -> None:
+    def _postpone(self, envelope: Envelope, number: int, link: Link | None) -> None:
         """
         Receive *envelope* again once this server has caught up. Does nothing by default.
 

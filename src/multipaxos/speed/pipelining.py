@@ -321,7 +321,7 @@ class Pipelining(SpeedHooks):
         if refusal is not None:
             self.note_refusal(message, refusal, sender=envelope.sender)
             if envelope.instance > self.instance:
-                self.postpone(envelope, message.link, message.value)
+                self._postpone(envelope, message.link, message.value)
         elif message.link == self.instance:
             self.receive_late(Accept(proposal_id=proposal_id, value=message.value))
         else:

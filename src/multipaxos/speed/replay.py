@@ -131,17 +131,17 @@ class Replaying(SpeedHooks):
     def receive_from_ahead(self, envelope: Envelope) -> None:
         super().receive_from_ahead(envelope)
         if isinstance(envelope.message, Accept):
-            self.postpone(envelope, envelope.instance, envelope.message.value)
+            self._postpone(envelope, envelope.instance, envelope.message.value)
 
     @override
     def receive_sync(self, envelope: Envelope, message: Sync) -> None:
         super().receive_sync(envelope, message)
         if envelope.instance > self.instance:
-            self.postpone(envelope, envelope.instance, None)  # It may announce a decision.
+            self._postpone(envelope, envelope.instance, None)  # It may announce a decision.
 
     @override
-    def postpone(self, envelope: Envelope, number: int, link: Link | None) -> None:
-        super().postpone(envelope, number, link)
+    def _postpone(self, envelope: Envelope, number: int, link: Link | None) -> None:
+        super()._postpone(envelope, number, link)
         key = number, type(envelope.message).__name__
         if envelope.sender != self.master or key in self._postponed:
             return
