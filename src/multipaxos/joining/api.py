@@ -76,9 +76,8 @@ def join(
     ``join("localhost")`` needs neither, and keeps both in ``.multipaxos``.
 
     A voter's server serves its metrics and health pages at the address *metrics*, such as
-    ``"0.0.0.0:9100"``. *settings* takes the keys of a configuration's table ``[settings]``. It also
-    takes ``lease_reads``: with False, no read relies on clocks, and each costs as much as a write.
-    With ``"transport": "tcp"``, the server sends nothing by UDP.
+    ``"0.0.0.0:9100"``. *settings* takes the keys of a configuration's table ``[settings]``, such as
+    ``lease_reads``. With ``"transport": "tcp"``, the server sends nothing by UDP.
 
     These six arguments can also come from the variables MULTIPAXOS_PEERS, MULTIPAXOS_ME,
     MULTIPAXOS_SECRET, MULTIPAXOS_STATE_DIR, MULTIPAXOS_METRICS and MULTIPAXOS_SETTINGS. Raises
@@ -206,6 +205,9 @@ def _join(
     if is_first_call and is_isolated():
         _await_private_server(settings)
     pool.servers.explain_outage = supervisor.explain_outage
+    # A master that reads under its lease answers at once, so the own server would only add a hop.
+    if not settings.tuning.get("lease_reads"):
+        pool.route.inviting_server = supervisor.inviting_server
     store = store_type(pool, timeout_seconds=seconds)
     store._make_pool = partial(_build_pool, make_backend, settings)  # noqa: SLF001 - only join sets it
     return store

@@ -65,6 +65,13 @@ class SpeedHooks(BaseReplicatedValue):
     def tag_decided(self, tag: str) -> None:
         """Handle the decision of the link with *tag*. Does nothing by default."""
 
+    def _postpone(self, envelope: Envelope, number: int, link: Link | None) -> None:
+        """
+        Receive *envelope* again once this server has caught up. Does nothing by default.
+
+        The message is about the link *number*, and proposes *link*, if any.
+        """
+
     # -- saving ------------------------------------------------------------------------------------
 
     def save_may_wait(self, saved: DurableState, state: DurableState) -> bool:  # noqa: ARG002 - for strategies
