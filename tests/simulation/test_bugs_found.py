@@ -17,7 +17,7 @@ from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 
 SEEDS_MAX = 80
-RARE_BUGS = {"lease-from-learning", "no-second-look"}
+RARE_BUGS = {"lease-from-learning"}
 """These may take hundreds of runs to find, so test_scripted_bugs.py covers them."""
 
 FINDABLE_BUGS = [

@@ -16,6 +16,7 @@ from multipaxos.chain.links import (
 from multipaxos.chain.messages import (
     CORE_MESSAGES,
     Answered,
+    AskVouch,
     CatchUp,
     ChainMessage,
     Decided,
@@ -23,6 +24,7 @@ from multipaxos.chain.messages import (
     IAmAt,
     OtherChain,
     Sync,
+    Vouch,
     WhereAreYou,
 )
 from multipaxos.machines.state_machine import Command, Failure, Result
@@ -148,6 +150,12 @@ MESSAGES: list[tuple[Message | ChainMessage, str]] = [
     (
         Answered(request_id=RequestID("c", 1), link=7, result=None),
         "Answered  no value as of link 7",
+    ),
+    (AskVouch(round_id="r"), "AskVouch"),
+    (Vouch(birth="x", no_promise_since=3, round_id="r"), "Vouch  no promise from link 3 on"),
+    (
+        Vouch(birth="x", no_promise_since=3, reads=_updates(("GET",)).updates),
+        "Vouch  a read, no promise from link 3 on",
     ),
     (WhereAreYou(birth="x"), "WhereAreYou"),
     (_position_report(has_no_state=True), "IAmAt  new too"),

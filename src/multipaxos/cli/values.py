@@ -69,9 +69,9 @@ def get(targets: TargetServers, key: str | None, stale: bool, raw: bool) -> None
     """
     Read the value of KEY, or the one without a key.
 
-    The read is linearizable: it sees every value that was written before it began. With a master,
-    that relies on the rates of clocks. Control characters are printed as escapes, and so are bytes
-    that are not UTF-8; --raw and --json print the exact value.
+    The read is linearizable: it sees every value that was written before it began. Control
+    characters are printed as escapes, and so are bytes that are not UTF-8; --raw and --json print
+    the exact value.
 
     With --stale, one server answers from its own state, without asking the others. That works
     without a majority, but the value may be out of date. Standard error says which server answered,

@@ -52,6 +52,8 @@ MESSAGES: dict[str, dict[str, object]] = {
     "OtherChain": {},
     "Forward": {"updates": [UPDATE]},
     "Answered": {"request_id": "ann/1", "link": 3, "result": "x"},
+    "AskVouch": {"round_id": "r"},
+    "Vouch": {"birth": "b", "no_promise_since": 3, "round_id": "", "reads": [UPDATE]},
     "WhereAreYou": {"birth": "b"},
     "IAmAt": {
         "asked_in": "b",

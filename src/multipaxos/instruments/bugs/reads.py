@@ -14,8 +14,17 @@ from multipaxos.machines.state_machine import Command, apply_safely
 @bug(
     "no-second-look",
     master=True,
-    plan={"faults": "cruel", "seconds": 300.0, "rate": 2.0},
-    bounds={"servers": 3, "proposers": 1, "writes": 1, "reads": 1, "firings": 0, "elected": 1},
+    # Under this fault profile, masters read by their lease, and are paused.
+    plan={"focus": "reads", "founded": True, "seconds": 2.0, "rate": 120.0, "clients": 8},
+    bounds={
+        "servers": 3,
+        "proposers": 1,
+        "writes": 1,
+        "reads": 1,
+        "firings": 0,
+        "elected": 1,
+        "lease_reads": 1,
+    },
     unexplored=(*SPEED_STRATEGIES, "forwarding"),
     shortest={LINEARIZABLE: (8, 8_254)},
 )

@@ -25,7 +25,6 @@ FIRST_SEED_BY_BUG = {
     "lease-not-waited-out": 17,
     "master-helps-rival": 2,
     "memory-not-waited-out": 13,
-    "no-second-look": 159_940_709,
     "number-one-inherited": 8,
     "old-quorum-renews": 7,
     "own-value": 4,
@@ -43,7 +42,7 @@ FIRST_SEED_BY_BUG = {
     "vouch-after-lost-disk": 54,
     "vouch-asked-too-early": 23,
     "vouch-for-later-link": 22,
-    "vouch-from-before-restart": 24,
+    "vouch-before-restart": 24,
     "window-full-of-bids": 29,
 }
 """

@@ -94,7 +94,7 @@ class JoinsAnOpenRound(LocalReads):
             super()._ask_for_vouches(reads)
 
 
-@_vouch_bug("vouch-from-before-restart")
+@_vouch_bug("vouch-before-restart")
 class NumbersItsRounds(LocalReads):
     """
     Numbers its rounds from 1 at each start.

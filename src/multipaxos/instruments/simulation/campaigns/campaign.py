@@ -172,7 +172,7 @@ COMBINATIONS = (
     Combination(master=True),
     Combination(servers=5),
     Combination(servers=5, master=True),
-    Combination(master=True, without=("reads",)),  # No local reads under the lease.
+    Combination(master=True, without=("reads",)),  # Each read goes through a link.
     Combination(master=True, without=("forwarding",)),  # No forwarding of requests to the master.
     Combination(master=True, without=("master",)),  # No election, but optimizations like batching.
 )

@@ -50,8 +50,9 @@ class ServerCommands(StageBase):
         self.cluster.put_back(self._require_down(uid), *self._disk_images[uid])
 
     def pause(self, rest: str) -> None:
-        """``pause A``: freeze server A; its events are queued, and its clock keeps running."""
-        self.cluster.pause(self._parse_uid(rest))
+        """``pause A``: freeze server A, whose events wait. ``pause A and its clock`` stops both."""
+        uid = rest.removesuffix(" and its clock")
+        self.cluster.pause(self._parse_uid(uid), stops_clock=uid != rest)
 
     def resume(self, rest: str) -> None:
         """``resume A``: let the paused server A continue, starting with its queued events."""

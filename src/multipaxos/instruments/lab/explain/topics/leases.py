@@ -90,14 +90,25 @@ RULES = (
     ),
     Rule(
         id="local-read",
-        title="A master answers reads alone while its lease runs",
-        text="While a master trusts its lease, no quorum helps anybody else, so every link is its "
-        "own. The value that it holds is the newest one, if the lease still runs after it was "
-        "read and no link is in flight.",
+        title="A master answers reads from its own state",
+        text="While no quorum has helped a rival, every link is the master's own. So its value is "
+        "the newest one, unless a link in flight changes it. Either a quorum vouches for that, or "
+        "with lease reads, the lease still runs after the value was read.",
         invariant=LINEARIZABLE,
         paper="Paxos Made Live, 5.2",
         function="multipaxos.strategies.reads:LocalReads._read",
         mark="LocalRead(",
+    ),
+    Rule(
+        id="vouch",
+        title="A quorum vouches for each read",
+        text="After a read has arrived, a quorum says that it has promised nothing from the "
+        "master's link on. A rival needs a promise from that quorum, so it has chosen nothing "
+        "before the read. That holds even if the master's clock has stopped.",
+        invariant=LINEARIZABLE,
+        paper="Consensus (Ongaro), 6.4",
+        function="multipaxos.strategies.reads:LocalReads._does_vouch_cover",
+        mark="vouch.no_promise_since <= instance",
     ),
     Rule(
         id="chains-time",
@@ -206,6 +217,26 @@ def why_foreign_lease(context: EventContext) -> RuleExplanation:
         f"{context.server_name} {occasion}. From this moment it votes for "
         f"nobody else, and proposes nothing itself, for {length} of its own clock. {master} counts "
         "from when it sent its bid, which was earlier, so its own lease ends first."
+    )
+
+
+def why_ask_vouch_sent(context: EventContext) -> RuleExplanation:
+    """Explain why a master asks its peers before it answers a read."""
+    sender, receiver = context.sender_and_receiver
+    return "vouch", (
+        f"{sender} has read a value, but cannot know whether it is still master. It asks "
+        f"{receiver} from which link on {receiver} has promised nothing."
+    )
+
+
+def why_vouch_sent(context: EventContext) -> RuleExplanation:
+    """Explain what a vouch says, and when it counts."""
+    sender, receiver = context.sender_and_receiver
+    since = context.fields["message"]["no_promise_since"]
+    return "vouch", (
+        f"{sender} has promised nothing from link {since} on. That counts toward a quorum if "
+        f"{receiver} has reached link {since}, and only for reads that have arrived before. "
+        "Nothing is saved, and no timer starts."
     )
 
 

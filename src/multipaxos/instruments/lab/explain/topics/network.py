@@ -205,8 +205,8 @@ def why_answered_sent(context: EventContext) -> RuleExplanation:
     message = context.fields["message"]
     sender, receiver = context.sender_and_receiver
     return "local-read", (
-        f"{sender} is master. Its lease still ran after it had read the value, and no link was in "
-        f"flight: so the result, as of link {message['link']}, is the newest there was. {receiver} "
+        f"{sender} is master. A quorum's vouches or its lease have ruled out a rival, and no link "
+        f"in flight changes the value: so the result, as of link {message['link']}, is the newest there was. {receiver} "
         "hands it to its client."
     )
 

@@ -71,7 +71,7 @@ RULES = (
         id="pause",
         title="A pause is a crash that nobody notices",
         text="A process may pause at any instruction and resume without noticing. The log is safe "
-        "whatever the clock says; a lease is checked again after a value is read.",
+        "whatever the clock says; a read is confirmed only after its value was read.",
         invariant=ONE_READER,
         paper="Paxos Made Simple, 2.1: agents operate at arbitrary speed",
         function=f"{_DRIVER}._finish_lease_reads",
