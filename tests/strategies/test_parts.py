@@ -1,7 +1,10 @@
 """The "parts" strategy transfers a large snapshot in chunks."""
 
+from dataclasses import replace
+
 import pytest
 from tests.chain.support import (
+    CLUSTER_CONFIG,
     LINK_0_WITHOUT_SETTINGS,
     ManualReplica,
     link_with_updates,
@@ -873,3 +876,12 @@ def test_an_unchanged_entry_with_an_expiry_is_kept_only_once() -> None:
 def test_measuring_a_state_stops_above_the_limit(limit: int | None, counted: int) -> None:
     """A server must not scan a million entries to learn that they need several chunks."""
     assert transfer.characters_of_state(("ab",) * 5, limit=limit) == counted
+
+
+def test_a_server_that_is_no_member_cannot_fetch_the_snapshot_of_another() -> None:
+    sender = up_to_date_server(replace(SNAPSHOT, charter=CLUSTER_CONFIG))
+    chunk = first_chunk(sender)
+
+    outbox = sender.receive(FetchPart(at=chunk.at, number=1), sender="D", instance=1)
+
+    assert sent_messages(outbox) == []

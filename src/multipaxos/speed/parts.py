@@ -142,7 +142,9 @@ class ChunkedSnapshots(SpeedHooks):
             self.send(uid, Sync(votes_from=self.votes_from))
 
     def receive_fetch_part(self, envelope: Envelope, message: FetchPart) -> None:
-        """Send the requested part."""
+        """Send the requested part, unless its receiver has been removed meanwhile."""
+        if not self.lists(envelope.sender):
+            return
         self._offers.pop(envelope.sender, None)
         self._extend_timeouts_if_late(envelope.sender, message)
         outgoing = self.outgoing_snapshot
