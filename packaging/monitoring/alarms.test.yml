@@ -150,7 +150,9 @@ tests:
     input_series:
       - {series: 'multipaxos_clock_difference{job="multipaxos", instance="a", peer="B"}', values: "-0.03x20"}
       - {series: 'multipaxos_clock_difference{job="multipaxos", instance="a", peer="C"}', values: "-0.015x20"}
-      - {series: 'multipaxos_clock_rate_error{job="multipaxos", instance="a"}', values: "0.01x20"}
+      - {series: 'multipaxos_clock_rate_error{job="multipaxos", instance="a"}', values: "0.084x20"}
+      - {series: 'multipaxos_clock_difference{job="multipaxos", instance="b", peer="C"}', values: "0.03x20"}
+      - {series: 'multipaxos_clock_rate_error{job="multipaxos", instance="b"}', values: "0.05x20"}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 8m

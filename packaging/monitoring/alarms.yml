@@ -127,13 +127,13 @@ groups:
       - alert: MultipaxosClocksDrift
         expr: |
           abs(multipaxos_clock_difference) > on (job, instance) group_left ()
-            (2 * multipaxos_clock_rate_error + 0.001)
+            (2 * (multipaxos_clock_rate_error != 0.084 or clamp_max(multipaxos_clock_rate_error, 0.01)) + 0.001)
         for: 5m
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }}: its clock and that of {{ $labels.peer }} drift apart"
-          description: "A clock is off by more than clock_rate_error, so the master's reads may be stale."
+          description: "A clock runs at the wrong rate, so keys expire at the wrong time, and leases may be unsafe."
           action: "Fix the clock that differs from the others, or stop its server."
 
       - alert: MultipaxosMessagesRefused

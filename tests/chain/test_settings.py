@@ -25,3 +25,17 @@ def test_the_queue_limit_is_below_the_session_limit() -> None:
     settings = Settings()
 
     assert settings.queue_max < settings.sessions_max
+
+
+def test_the_default_error_covers_the_rate_at_which_chrony_corrects_the_time() -> None:
+    assert Settings().clock_rate_error > 1 / 12
+
+
+@pytest.mark.parametrize("lease_seconds, head_start_seconds", [(0.52, 0.5), (0.6, 0.5), (1, 0.97)])
+def test_a_head_start_that_does_not_fit_the_held_lease_is_shortened(
+    lease_seconds: float, head_start_seconds: float
+) -> None:
+    settings = Settings(lease_seconds=lease_seconds, renewal_head_start_seconds=head_start_seconds)
+
+    spare_seconds = lease_seconds - head_start_seconds
+    assert spare_seconds / 3 < settings.renewal_seconds < spare_seconds

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from multipaxos.chain.effects import Timer
+from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.state_machine import Command, StateMachine
@@ -27,7 +28,8 @@ MASTERLESS_SNAPSHOT_CATCH_UP = strategy_names(master=False, without=("replay",))
 
 def run_sample_cluster() -> SimulatedCluster:
     """Return a cluster that bootstrapped, elected A, served writes and reads, and restarted B."""
-    cluster = SimulatedCluster(replica_class=compose(SNAPSHOT_CATCH_UP), seed=3)
+    settings = Settings(clock_rate_error=0.01)  # The tests rely on when the lease is renewed.
+    cluster = SimulatedCluster(replica_class=compose(SNAPSHOT_CATCH_UP), seed=3, settings=settings)
     cluster.start()
     driver = cluster.servers["A"].driver
     assert driver is not None

@@ -20,6 +20,7 @@ import pytest
 import yaml
 from harness.virtual.monitored_server import MonitoredServer
 
+from multipaxos.chain.settings import CLOCK_RATE_ERROR
 from multipaxos.client.servers import Servers
 from multipaxos.proxy.metrics_and_health import ProxyMetricsAndHealth
 from multipaxos.proxy.proxy import Proxy
@@ -33,6 +34,7 @@ from multipaxos.runtime.node.alarms import (
     FREE_DISK_BYTES,
     FREE_DISK_FRACTION,
     FREE_DISK_STATE_COPIES,
+    LASTING_RATE_ERROR,
     MISCONFIGURATIONS,
     NEARLY_FULL_FRACTION,
     SLOW_SAVES_FRACTION,
@@ -180,7 +182,9 @@ def test_the_status_command_has_the_same_alarms_and_thresholds() -> None:
         f"histogram_quantile({1 - SLOW_SAVES_FRACTION:g}, "
     )
     assert rules["MultipaxosSlowSaves"].endswith(f"> {SLOW_SAVE_SECONDS}")
-    drift_limit = f"({CLOCK_ERROR_FACTOR} * multipaxos_clock_rate_error + {CLOCK_NOISE})"
+    setting = "multipaxos_clock_rate_error"
+    error = f"({setting} != {CLOCK_RATE_ERROR} or clamp_max({setting}, {LASTING_RATE_ERROR}))"
+    drift_limit = f"({CLOCK_ERROR_FACTOR} * {error} + {CLOCK_NOISE})"
     assert drift_limit in rules["MultipaxosClocksDrift"]
     assert f'"{"|".join(MISCONFIGURATIONS)}"' in rules["MultipaxosMessagesRefused"]
     assert rules["MultipaxosCertificateEnds"].endswith(f"< {CERTIFICATE_DAYS} * 86400")

@@ -198,6 +198,7 @@ def test_the_proxy_retries_nothing_in_a_recovered_cluster(
     chain = cluster.servers[survivor].replica.chain_id
 
     for _ in range(2):
+        cluster.servers[survivor].replica.queue.clear()  # Lose any retry from before the recovery.
         cluster.ask(f"MULTIPAXOS RECOVER {chain}", survivor)
         cluster.run(3.5)
 

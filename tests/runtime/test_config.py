@@ -251,8 +251,8 @@ INVALID_CONFIGS = {
     "a renewal as early as the lease": (
         CLUSTER_LINE
         + SERVER_A
-        + "[settings]\nlease_seconds = 1.01\nrenewal_head_start_seconds = 1.0\n",
-        r"settings\.renewal_head_start_seconds must be below the 0\.99 seconds",
+        + "[settings]\nlease_seconds = 1.0\nrenewal_head_start_seconds = 1.0\n",
+        r"settings\.renewal_head_start_seconds must be below settings\.lease_seconds, which is 1",
     ),
     "clocks that are half wrong": (
         CLUSTER_LINE + SERVER_A + "[settings]\nclock_rate_error = 0.5\n",
@@ -440,3 +440,11 @@ def test_the_password_file_must_exist(tmp_path: Path, name: str) -> None:
 
     with pytest.raises(ConfigError, match="client_password_file"):
         load_config(path)
+
+
+def test_a_head_start_may_reach_into_the_clock_error(tmp_path: Path) -> None:
+    path = write_config(tmp_path, f"{CLUSTER_LINE}{SERVER_A}[settings]\nlease_seconds = 0.52\n")
+
+    settings = load_config(path).settings
+
+    assert settings.held_lease_seconds < settings.renewal_head_start_seconds

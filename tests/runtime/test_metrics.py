@@ -266,7 +266,7 @@ def test_a_master_shows_how_long_its_lease_runs() -> None:
     late = server.metric_values()
 
     assert master["is_master"] == 1
-    assert 0 < master["lease_left_seconds{held}"] <= Settings().held_lease_seconds
+    assert master["lease_left_seconds{held}"] == pytest.approx(Settings().held_lease_seconds)
     assert master["lease_left_seconds{respected}"] == 0
     assert (late["is_master"], late["lease_left_seconds{held}"]) == (0, 0)
 

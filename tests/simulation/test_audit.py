@@ -57,11 +57,11 @@ def test_a_miscounted_vote_is_caught_without_a_quorum() -> None:
 
 
 def elect_slowly(bug: str | None, *, audited: bool) -> None:
-    """Elect A with a promise that takes 30 ms, and tell B of the result."""
+    """Elect A with a promise that takes 200 ms, and tell B of the result."""
     cluster = start_manual_cluster("ABC", bug, audited=audited)
     cluster.hurry("A", Timer.ELECTION)
     deliver(cluster, "A->B Prepare")
-    cluster.run_for(0.03)
+    cluster.run_for(0.2)
     deliver(cluster, "B->A Promise", "A->B Accept", "B->A Accepted")
     cluster.hurry("A", Timer.TELL)
     deliver(cluster, "A->B Sync")

@@ -5,11 +5,13 @@ Without "heartbeats", the master renews its lease with a bid.
 """
 
 from functools import partial
+from statistics import mean
 
 from tests.strategies.support import cluster_with_master
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import NewMaster
+from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
@@ -66,3 +68,23 @@ def test_a_crash_during_lease_renewal_does_not_delay_failover() -> None:
 
         assert waited <= cluster.settings.lease_seconds + ELECTION_MARGIN_SECONDS, f"seed {seed}"
         assert cluster.run_until(partial(has_master, cluster), limit_seconds=1.0), f"seed {seed}"
+
+
+def mean_failover_seconds(settings: Settings) -> float:
+    """Return the mean wait for a write, over crashes at all moments of a renewal's period."""
+    waits = []
+    for seed in range(40):
+        cluster = SimulatedCluster(
+            seed=seed, strategies=strategy_names(master=True), settings=settings, founded=True
+        )
+        cluster.start()
+        cluster.run_for(2.0 + settings.renewal_seconds * seed / 40)
+        (master,) = cluster.trusting()
+        waits.append(seconds_until_answered(cluster, master))
+    return mean(waits)
+
+
+def test_the_default_clock_error_lengthens_a_failover_by_less_than_a_tenth() -> None:
+    with_small_error = mean_failover_seconds(Settings(clock_rate_error=0.01))
+
+    assert mean_failover_seconds(Settings()) < 1.1 * with_small_error

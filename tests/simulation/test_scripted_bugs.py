@@ -51,7 +51,7 @@ def deliver(cluster: SimulatedCluster, *messages: str) -> None:
 
 
 def learn_of_the_election_late(bug: str | None) -> None:
-    """Let A learn of its election 0.9 s later than B and C, and then partition it."""
+    """Let A learn of its election 0.8 s later than B and C, and then partition it."""
     # The strategy "brevity" sends acceptances only to the proposer. Here B and C must learn first.
     cluster = cluster_with_bug(bug, manual=True, without=["brevity"])
     cluster.start()
@@ -59,7 +59,7 @@ def learn_of_the_election_late(bug: str | None) -> None:
     cluster.hurry("A", Timer.ELECTION)
     deliver(cluster, "A->B Prepare", "B->A Promise", "A->B Accept", "A->C Accept")
     deliver(cluster, "B->C Accepted", "C->B Accepted")
-    cluster.run_for(0.9)
+    cluster.run_for(0.8)
     deliver(cluster, "B->A Accepted")
     assert cluster.trusting() == ["A"]
     cluster.is_manual = False

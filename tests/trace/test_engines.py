@@ -215,7 +215,7 @@ def test_a_lease_is_traced_in_the_traces_time_base() -> None:
     for lease in leases:
         fields: Any = lease.fields
         assert fields["from"] <= lease.seconds
-        assert fields["until"] - fields["from"] == pytest.approx(fields["seconds"], rel=0.02)
+        assert fields["until"] - fields["from"] == pytest.approx(fields["seconds"], rel=0.1)
 
     assert len(leases) > 10
 

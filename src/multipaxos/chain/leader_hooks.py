@@ -94,7 +94,7 @@ class LeaderHooks(RequestQueue):
         timer = Timer.LEASE_RIGHT if self.lease is Timer.LEASE_LEFT else Timer.LEASE_LEFT
         held_seconds = self.settings.held_lease_seconds
         self.set_timer(timer, held_seconds)
-        self.set_timer(Timer.RENEWAL, held_seconds - self.settings.renewal_head_start_seconds)
+        self.set_timer(Timer.RENEWAL, self.settings.renewal_seconds)
         return timer
 
     def _trust_lease(self, timer: Timer) -> None:

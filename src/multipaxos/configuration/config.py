@@ -359,9 +359,8 @@ def _check_settings(settings: Settings) -> None:
             f"{settings.sessions_max}: otherwise more requests could wait than the chain remembers"
         )
     # The head start is how long before its lease ends a master renews it.
-    if settings.renewal_head_start_seconds >= settings.held_lease_seconds:
+    if settings.renewal_head_start_seconds >= settings.lease_seconds:
         raise ConfigError(
-            "settings.renewal_head_start_seconds must be below the "
-            f"{settings.held_lease_seconds:g} seconds that a master may trust its lease "
-            "(settings.lease_seconds minus the clock error)"
+            "settings.renewal_head_start_seconds must be below settings.lease_seconds, "
+            f"which is {settings.lease_seconds:g}"
         )

@@ -24,6 +24,7 @@ from patroni.exceptions import DCSError, PatroniFatalException
 from typing_extensions import override
 
 import multipaxos
+from multipaxos.chain.settings import CLOCK_RATE_ERROR
 from multipaxos.client import Change, ClientError, Store, Version
 from multipaxos.client.calls import Timeout, version_stamp_command
 from multipaxos.errors import MultipaxosError
@@ -197,7 +198,8 @@ class Multipaxos(dcs.AbstractDCS):
                 store.transaction(condition, write, timeout_seconds=time_left())
                 for condition in alternatives
             )
-        self._connection.leader_key_expires_at = started_at + ttl if is_leader else -inf
+        shortest_ttl = ttl / (1 + CLOCK_RATE_ERROR)  # The servers' clock may run fast.
+        self._connection.leader_key_expires_at = started_at + shortest_ttl if is_leader else -inf
         return is_leader
 
     # -- the other keys ----------------------------------------------------------------------------

@@ -40,9 +40,10 @@ class RecipeOptions(TypedDict, total=False):
 
     *name* identifies the holder to others (default: host and process id). *lease_seconds* is how
     long a key outlives its holder (default: 10). *clock_rate_error* is the tolerated error of
-    *clock*'s rate (default: 0.01). *on_lost* is called with a key that is no longer held (default:
-    a warning). *on_doubt* is called with True when a renewal goes unanswered, and with False when a
-    renewal succeeds. Under asyncio, both callbacks may be coroutine functions.
+    *clock*'s rate (default: 0.084); the servers' clock is allowed as much, and at least the
+    default. *on_lost* is called with a key that is no longer held (default: a warning). *on_doubt*
+    is called with True when a renewal goes unanswered, and with False when a renewal succeeds.
+    Under asyncio, both callbacks may be coroutine functions.
     """
 
     name: str | None

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.settings import CLOCK_RATE_ERROR
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, DiskSpace, Health, disk_space_at
@@ -31,6 +32,12 @@ CLOCK_ERROR_FACTOR = 2
 The factor by which ``clock_rate_error`` is multiplied when two servers' clocks are compared.
 
 Each clock may be off by that error, so the two may differ by twice as much without an alarm.
+"""
+LASTING_RATE_ERROR = 0.01
+"""
+The error that the alarm allows each clock in place of the default ``clock_rate_error``.
+
+That default covers a brief correction of the time. A clock that stays so far off is broken.
 """
 CLOCK_NOISE = 0.001
 """
@@ -178,6 +185,8 @@ def _slow_save_alarms(counts_by_is_slow: Mapping[bool, int]) -> Iterator[tuple[s
 def _clock_drift_alarms(
     differences: Mapping[str, float], rate_error: float
 ) -> Iterator[tuple[str, str]]:
+    if rate_error == CLOCK_RATE_ERROR:
+        rate_error = LASTING_RATE_ERROR
     for uid, difference in differences.items():
         if abs(difference) > CLOCK_ERROR_FACTOR * rate_error + CLOCK_NOISE:
             direction = "faster" if difference > 0 else "slower"

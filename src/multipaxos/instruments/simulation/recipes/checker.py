@@ -16,6 +16,7 @@ from typing import NoReturn
 
 from typing_extensions import override
 
+from multipaxos.chain.settings import CLOCK_RATE_ERROR
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.recipes.change_feed import SimulatedChangeFeed
 from multipaxos.instruments.simulation.recipes.programs import ClientProgram
@@ -75,7 +76,7 @@ A waiter must get a free resource within this time. Two callers that ask within 
 other may be served in either order. The value is much longer than a few requests take, and shorter
 than any lease.
 """
-LEASE_DRIFT_FACTOR = 1.05
+LEASE_DRIFT_FACTOR = 1.04 / (1 - CLOCK_RATE_ERROR)
 """The largest factor by which clock errors may lengthen a lease on the servers."""
 
 

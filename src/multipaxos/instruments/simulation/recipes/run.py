@@ -23,6 +23,7 @@ from random import Random
 
 from typing_extensions import override
 
+from multipaxos.chain.settings import CLOCK_RATE_ERROR
 from multipaxos.instruments.simulation.operations.runbook import Runbook
 from multipaxos.instruments.simulation.operations.schedule import OperatorStep, StepKind
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -60,7 +61,6 @@ CHECK_INTERVAL_SECONDS = 0.05
 LEASES_SECONDS = (1.5, 3.0, 8.0)
 TIMEOUTS_SECONDS = (0.5, 2.0, 5.0)
 """The choices for the timeout of a program's client, in seconds."""
-CLOCK_ERROR = 0.01
 CLIENT_FAULT_INTERVAL_SECONDS = 2.5
 """The average time from one fault of a program (a death, pause or cut-off) to the next."""
 FAULT_LEVEL_CHOICES = ("none", "calm", "rough", "rough")  # In rising severity.
@@ -290,7 +290,7 @@ class RecipeRun(RandomRun):
         program = ClientProgram(
             self._feed,
             f"program-{self.event_counts['programs']}",
-            clock_rate=1 + rng.choice((-CLOCK_ERROR, 0, CLOCK_ERROR)),
+            clock_rate=1 + rng.choice((-CLOCK_RATE_ERROR, 0, CLOCK_RATE_ERROR)),
             timeout_seconds=rng.choice(TIMEOUTS_SECONDS),
         )
         self.programs.append(program)

@@ -6,6 +6,7 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from multipaxos.chain.proxy_sessions import PROXY_CLIENT_PREFIX
+from multipaxos.chain.settings import CLOCK_RATE_ERROR
 from multipaxos.instruments.invariants.formatting import format_command
 from multipaxos.instruments.invariants.linearizability import UndecidedError
 from multipaxos.instruments.invariants.names import (
@@ -48,7 +49,7 @@ from multipaxos.machines.texts import bytes_of
 
 NILS = None, TypedReply(b"*", None), TypedReply(b"_", b"")
 """The null string and the null array of RESP2, and the null of RESP3."""
-CLOCK_ERROR = 0.02
+CLOCK_ERROR = CLOCK_RATE_ERROR + 0.01
 """The fraction by which a server's clock may run fast, so that a timeout ends early."""
 NON_REDIS_ERRORS = ("CLUSTERDOWN", "UNKNOWN", "REFUSED")
 """The codes of the errors that a single Redis never gives."""
