@@ -22,6 +22,8 @@ from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
 from multipaxos.configuration.config import Config, built_in_config
 from multipaxos.configuration.user_editions import with_new_stamp
 from multipaxos.instruments.cli.server_harness import loopback_servers, write_config
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.runtime.operations.restore import load_backup_file
 from multipaxos.runtime.peers.removal_notices import RemovalNotice
 from multipaxos.runtime.storage.backup_file import trailer_line
 
@@ -220,3 +222,45 @@ def test_advice_for_join_mentions_no_server_options(config: Path, tmp_path: Path
     assert "with MULTIPAXOS_STATE_DIR" in refused
     assert "deploy a list" in unlisted
     assert "--state-dir" not in restored + refused
+
+
+@pytest.mark.parametrize(
+    "age_seconds, options, message, restored_time",
+    [
+        (-60, (), None, 8),
+        (1, (), None, 8),
+        (60, (), "1 key has expired since the backup. To keep such keys, repeat", 67),
+        (60, ("--keep-expired",), "1 key has expired since the backup. The new cluster keeps", 8),
+    ],
+)
+def test_a_restore_counts_the_age_of_the_backup(
+    config: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    age_seconds: int,
+    options: tuple[str, ...],
+    message: str | None,
+    restored_time: int,
+) -> None:
+    """The backup's time is 8 s, and its key "b" expires at 9 s."""
+    backup = config.parent / "monday"
+    monkeypatch.setattr("time.time_ns", lambda: 10**18)
+    backup.write_bytes(make_backup(SMALL_STATE))
+    monkeypatch.setattr("time.time_ns", lambda: 10**18 + age_seconds * 10**9)
+    restore(config, backup, "B", "--keep-expired")  # The next restore replaces this choice.
+
+    restored = restore(config, backup, "B", *options)
+
+    loaded = load_backup_file(config.parent / "state" / "B.backup", Dictionary())
+    assert loaded is not None
+    assert loaded.snapshot.time == restored_time * 10**6
+    assert message in restored.output if message else "expired" not in restored.output
+
+
+def test_a_backup_without_a_valid_time_is_refused(config: Path) -> None:
+    backup = config.parent / "monday"
+    backup.write_bytes(make_backup(SMALL_STATE).replace(b'"taken_at":"', b'"taken_at":"x'))
+
+    refused = restore(config, backup, "B")
+
+    assert refused.exit_code == 1
+    assert "is not a time" in refused.output

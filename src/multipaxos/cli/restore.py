@@ -32,17 +32,27 @@ from multipaxos.configuration.user_editions import edition_of
 from multipaxos.configuration.users import read_text_and_users
 from multipaxos.health.statuses import fetch_target_statuses, successful_statuses
 from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
+from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.operations.restore import (
     COPY_SUFFIX,
+    KEEP_SUFFIX,
     REPLACE_SUFFIX,
+    backup_age,
     backup_path,
     check_machine,
+    count_expired,
 )
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage.backup_file import USERS_DIGEST, USERS_NUMBER, BackupHeader
+from multipaxos.runtime.storage.backup_file import (
+    USERS_DIGEST,
+    USERS_NUMBER,
+    BackupHeader,
+    BackupReader,
+)
 from multipaxos.runtime.storage.base import STATE_FILE_SUFFIXES
 from multipaxos.runtime.storage.file_system import REAL_FILES
 from multipaxos.system.calls import needed_call
+from multipaxos.system.clock import wall_milliseconds
 
 STATUS_TIMEOUT_SECONDS = 2.0
 COPY_MESSAGE = "The new cluster is a copy: it leaves the original and its clients alone."
@@ -67,6 +77,13 @@ REPLACEMENT_MESSAGE = (
     is_flag=True,
     help="Replace the old cluster although it seems to run, or had a newer users' file.",
 )
+@click.option(
+    "--keep-expired",
+    "keeps_expired",
+    is_flag=True,
+    help="Give each key the time that it had left at the backup. Without this option, the "
+    "backup's age counts, by this host's clock.",
+)
 @click.option("--quiet", is_flag=True, help="Print nothing but errors.")
 @machine_option(
     help="Your own package.module:Class, to check that it can run the backup. A built-in machine "
@@ -81,6 +98,7 @@ def restore(
     *,
     is_copy: bool,
     force: bool,
+    keeps_expired: bool,
     quiet: bool,
     state: str | None,
     directory: Path | None,
@@ -118,9 +136,8 @@ def restore(
         _copy(path, file)
         with read_backup(Path(file.name), display_path=path) as reader:
             machine_name = state or config.options.state_machine
-            _check_machine_compatible(reader.header, machine_name)
-            for _ in reader.entries():  # Reading to the end verifies the checksum.
-                pass
+            machine = _compatible_machine(reader.header, machine_name)
+            expired_count = _count_expired_keys(reader, machine)  # This verifies the checksum too.
         if not (is_copy or force):
             _refuse_if_old_cluster_active(config, reader.header)
             _refuse_older_users(config, reader.header)
@@ -128,10 +145,17 @@ def restore(
             owner = directory.stat()
             with needed_call("chown"):
                 os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
+    if keeps_expired:
+        with write_atomically(target.with_suffix(KEEP_SUFFIX), may_replace=True):
+            pass
+    else:
+        target.with_suffix(KEEP_SUFFIX).unlink(missing_ok=True)
     if previous_backup != target:
         previous_backup.unlink(missing_ok=True)
     if not quiet:
         click.echo(f"done: {uid} has {describe_backup(reader.header)}")
+        if expired_count:
+            click.echo(_describe_expired(expired_count, are_kept=keeps_expired))
         if is_copy:
             click.echo(COPY_MESSAGE)
         else:
@@ -152,11 +176,32 @@ def _how_to_start(config: Config, uid: str, directory: Path, header: BackupHeade
     )
 
 
-def _check_machine_compatible(header: BackupHeader, machine: str | None) -> None:
-    """Raise BackupError if the state *machine*, by default built-in, cannot load the backup."""
-    if machine is not None or header.machine in MACHINES:
-        with as_bad_input(UnknownMachineError):
-            check_machine(header, find_machine(machine or header.machine))
+def _compatible_machine(header: BackupHeader, name: str | None) -> StateMachine | None:
+    """Return the machine *name*, by default built-in. Raises BackupError if it cannot be used."""
+    if name is None and header.machine not in MACHINES:
+        return None
+    with as_bad_input(UnknownMachineError):
+        machine = find_machine(name or header.machine)
+        check_machine(header, machine)
+    return machine
+
+
+def _count_expired_keys(reader: BackupReader, machine: StateMachine | None) -> int:
+    """Read the backup to its end, and return how many keys have expired since it was taken."""
+    start = reader.header.time
+    end = start + backup_age(reader.header, 1000 * wall_milliseconds())
+    count = 0
+    for entries in reader.entries():
+        if machine is not None and machine.keeps_time:
+            count += count_expired(entries, machine, start=start, end=end)
+    return count
+
+
+def _describe_expired(count: int, *, are_kept: bool) -> str:
+    expired = "1 key has expired" if count == 1 else f"{count:,} keys have expired"
+    if are_kept:
+        return f"{expired} since the backup. The new cluster keeps such keys for the time they had."
+    return f"{expired} since the backup. To keep such keys, repeat this with --keep-expired."
 
 
 def _refuse_if_old_cluster_active(config: Config, header: BackupHeader) -> None:

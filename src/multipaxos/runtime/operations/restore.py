@@ -3,12 +3,14 @@
 import os
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from datetime import datetime
 from pathlib import Path
 
 from multipaxos.chain.links import Backup, Snapshot
 from multipaxos.chain.settings import Settings
 from multipaxos.chain.successor_chains import first_link_after
 from multipaxos.machines.json_values import freeze
+from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.keyspace.flat_view import StateBuilder
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB
 from multipaxos.machines.loader import is_built_in_kind
@@ -33,6 +35,8 @@ The suffix of a backup that is restored as an independent copy of the original c
 
 Earlier releases know only REPLACE_SUFFIX, so they never mistake a copy for a replacement.
 """
+KEEP_SUFFIX = ".keep-expired"
+"""The suffix of an empty file beside a backup whose age does not count against its keys' TTLs."""
 
 
 def backup_path(directory: Path, uid: str) -> Path:
@@ -55,7 +59,13 @@ def load_backup_file(
     try:
         with open_backup(path) as reader:
             now_microseconds = 1000 * wall_milliseconds()
-            backup = load_backup(reader, machine, now_microseconds, holds_version=holds_version)
+            backup = load_backup(
+                reader,
+                machine,
+                now_microseconds,
+                holds_version=holds_version,
+                keeps_expired=path.with_suffix(KEEP_SUFFIX).exists(),
+            )
             return replace(backup, is_copy=path.suffix == COPY_SUFFIX)
     except (BackupError, OSError) as error:
         raise NotStartedError(
@@ -69,6 +79,7 @@ def load_backup(
     now_microseconds: int,
     *,
     holds_version: bool = False,
+    keeps_expired: bool = False,
 ) -> Backup:
     """
     Read the backup from *reader*, and return the initial state of a new chain.
@@ -79,6 +90,8 @@ def load_backup(
     - *holds_version* is true: the operator has pinned the version, to allow a downgrade.
     - The state machine is not user-defined.
     - Servers still serve the backup's version.
+
+    The chain's time advances by the backup's age, unless *keeps_expired* is true.
 
     Raises BackupError if the backup cannot be used.
     """
@@ -103,6 +116,9 @@ def load_backup(
     instance = first_link_after(header.link + 1, now_microseconds)
     replicated_settings = header.rules
     pinned_version = header.version if holds_version else None
+    time = header.time
+    if machine.keeps_time and not keeps_expired:
+        time += backup_age(header, now_microseconds)
     return Backup(
         chain_id=header.chain,
         instance=instance,
@@ -113,8 +129,25 @@ def load_backup(
         # Because of `forgotten_before`, a client that retries a request from before the restore is
         # told that the outcome is unknown. The old cluster may have applied that request, either
         # before or after the backup was taken.
-        snapshot=Snapshot(value=state, forgotten_before=instance, time=header.time),
+        snapshot=Snapshot(value=state, forgotten_before=instance, time=time),
     )
+
+
+def backup_age(header: BackupHeader, now_microseconds: int) -> int:
+    """Return the least that the backup's age can be, in microseconds. Raises BackupError."""
+    try:
+        taken_at = datetime.strptime(header.taken_at, "%Y-%m-%dT%H:%M:%S%z")
+    except ValueError as error:
+        raise BackupError(f"its taken_at, {header.taken_at!a:.40}, is not a time") from error
+    # The header's time of day is rounded down to a second.
+    return max(0, now_microseconds - (int(taken_at.timestamp()) + 1) * SECOND)
+
+
+def count_expired(entries: Iterable[Entry], machine: StateMachine, *, start: int, end: int) -> int:
+    """Return how many of a backup's *entries* expire after the chain's time *start*, by *end*."""
+    state = build_state(entry for entry in entries if type(entry[1]) is not str)
+    # A key that expires with another key has that key's name in place of a time.
+    return sum(type(time) is int and start < time <= end for time, _ in machine.ends(state))
 
 
 def _entries_that_fit(reader: BackupReader) -> Iterator[Entry]:
