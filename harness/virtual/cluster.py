@@ -24,6 +24,7 @@ from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState, Link, updates_in
 from multipaxos.chain.messages import Envelope
 from multipaxos.configuration.config import built_in_config
+from multipaxos.instruments.simulation.clock import EPOCH_MICROSECONDS
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.loop.timers import BootTimeClock
 from multipaxos.machines.pipelines import commands_of
@@ -198,6 +199,7 @@ class Cluster:
         with pytest.MonkeyPatch.context() as patch:
             clock = partial(BootTimeClock, seconds=self.reactor.seconds)
             patch.setattr(build_server, "BootTimeClock", clock)
+            patch.setattr(build_server, "wall_microseconds", self._wall_microseconds)
             patch.setattr(build_server, "SystemRandom", lambda: rng)
             patch.setattr(Server, "_make_script_threads", make_script_threads)
             if self._is_in_memory:
@@ -208,6 +210,9 @@ class Cluster:
                 on_halt=partial(self._on_halt, uid),
                 warn=self.warnings.append,
             )
+
+    def _wall_microseconds(self) -> int:
+        return EPOCH_MICROSECONDS + round(1e6 * self.reactor.seconds())
 
     def start(self, uids: str) -> None:
         """Start the servers *uids* with the states that they have saved."""

@@ -227,3 +227,26 @@ def test_a_disk_rollback_loses_no_acknowledged_write(tmp_path: Path) -> None:
 
         assert cluster.get("C") == "second, with the vote of C"
         assert wait_until(lambda: cluster.get("B") == cluster.get("C"), seconds=WAIT_SECONDS_MAX)
+
+
+def test_the_last_release_opens_a_state_with_a_time_of_day_and_completes_a_quorum(
+    tmp_path: Path,
+) -> None:
+    """After the restart, A needs B's answer before it may propose, whichever release B runs."""
+    cluster = LiveCluster(tmp_path, master=False)
+    old: dict[str, Any] = {"program": program_at_commit(LAST_RELEASE_COMMIT, tmp_path)}
+    with closing(cluster):
+        cluster.start("A", "B", "C", options=["--quiet"])
+        for uid in "AB":
+            cluster.propose(uid, "before")
+        for uid in "ABC":
+            cluster.kill(uid)
+        state = cluster.state_directory / "B.state"
+        assert b'"seen at"' in state.read_bytes()
+
+        cluster.start("A", options=["--quiet"])
+        cluster.start("B", options=["--quiet"], **old)
+
+        assert cluster.get("A") == cluster.get("B") == "before"
+        assert "malformed" not in cluster.status("B")["refused_by_reason"]
+        assert b'"seen at"' not in state.read_bytes()

@@ -89,7 +89,7 @@ def test_a_proxy_that_has_used_a_recovered_chain_never_returns_to_the_old_one(
     harness = start()
     survivor = cluster.servers["A"]
     cluster.cut_off.add("A")
-    survivor.replica.wall_microseconds = 10**15  # The new chain numbers its links from this time.
+    survivor.replica.wall_microseconds = lambda: 10**15  # The new chain's first link number.
     survivor.driver.run(survivor.replica.go_on_alone)
     cluster.run(3)
     assert (harness.ask("SET key new"), harness.current_server) == ("OK", "A")

@@ -34,6 +34,7 @@ IS_TRACE_EVENT_OF_FAULT: Mapping[FaultKind, Callable[[TraceEvent], bool]] = {
     FaultKind.ONE_WAY: lambda event: event.kind == "wires",
     FaultKind.BRIDGE: lambda event: event.kind == "wires",
     FaultKind.CLOCK: lambda event: event.kind == "clock rate",
+    FaultKind.CLOCK_JUMP: lambda event: event.kind == "crashed",  # Of all servers.
 }
 """For each kind of fault, a predicate for the trace event that it causes."""
 

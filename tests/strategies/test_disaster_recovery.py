@@ -52,17 +52,18 @@ def force_new_cluster(
     cluster.invariants.on_violation = lambda _: None
     driver = cluster.servers[uid].driver
     assert driver is not None
-    driver.replica.wall_microseconds = now_microseconds
+    driver.replica.wall_microseconds = lambda: now_microseconds
     driver.run(driver.replica.go_on_alone)
 
 
 def test_the_survivor_keeps_all_its_data(recovered: SimulatedCluster) -> None:
     recovered.run_for(1)
 
-    assert execute(recovered, "A", "GET") == Chosen(link=NOW_MICROSECONDS + 1, result="y")
+    # After each start, one link records the time of the stop.
+    assert execute(recovered, "A", "GET") == Chosen(link=NOW_MICROSECONDS + 3, result="y")
     recovered.crash("A")
     recovered.start("A")
-    assert execute(recovered, "A", "GET") == Chosen(link=NOW_MICROSECONDS + 2, result="y")
+    assert execute(recovered, "A", "GET") == Chosen(link=NOW_MICROSECONDS + 5, result="y")
 
 
 @pytest.mark.parametrize("seed", range(4))

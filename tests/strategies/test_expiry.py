@@ -376,9 +376,8 @@ def test_a_catch_up_that_removes_the_master_adds_no_time() -> None:
     without_b = replace(config, members=config.members[::2], since=3)
 
     server.replica.now = 5.0
-    server.replica.install(
-        4, LINK_0_WITHOUT_SETTINGS, replace(before, charter=without_b, master=None)
-    )
+    received = Snapshot(value=machine.initial(), charter=without_b)
+    server.replica.install(4, LINK_0_WITHOUT_SETTINGS, received)
 
     assert isinstance(server.replica.paxos.wish, Updates)
     assert server.replica.paxos.wish.passed == 0

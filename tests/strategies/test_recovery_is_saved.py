@@ -34,7 +34,7 @@ def open_storage(directory: Path) -> FileStorage:
 
 def recover(server: ManualReplica) -> Outbox:
     """Force a new cluster with *server* as its only member."""
-    server.replica.wall_microseconds = NOW_MICROSECONDS
+    server.replica.wall_microseconds = lambda: NOW_MICROSECONDS
     server.replica.go_on_alone()
     return server.replica.take_outbox()
 

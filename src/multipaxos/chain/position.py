@@ -1,7 +1,7 @@
 """The lowest base class of the replica: its state, and the effects that it can request."""
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 
 from composable_paxos import (
@@ -68,6 +68,8 @@ class ChainPosition:
     """The class that runs one instance: single-decree Paxos, or a variant."""
     _has_injected_bug = False
     """Whether a deliberate bug is on, which the assertions in :attr:`durable` must not stop."""
+    wall_microseconds: Callable[[], int] = int
+    """Returns the time of day, which may jump, or 0 if it is unknown. The runtime sets it."""
     chain_id = ""
     """The chain's name; empty until link 0 is known."""
     peers: tuple[PeerID, ...] = ()
@@ -136,6 +138,8 @@ class ChainPosition:
         """The result of applying all links before the one in progress. Durable."""
         self.early_votes = state.early_votes
         """This server's votes on links after the one in progress. Durable."""
+        self.seen_at = 0
+        """Durable, but changes only with a vote or a link. The strategy "expiry" keeps it."""
         self._derive_membership()
         self.paxos = self._new_paxos(state.acceptor)
         """The proposer, acceptor and learner for the link in progress."""
@@ -179,6 +183,7 @@ class ChainPosition:
                 self.paxos.state,
                 self.snapshot,
                 self.early_votes,
+                self.seen_at,
             )
         return self._durable
 
@@ -214,6 +219,10 @@ class ChainPosition:
     def choose_quorums(self, voters: Sequence[PeerID], rules: Rules | None) -> Quorums:
         """Return the quorums of *voters*: majorities, unless the chain's *rules* say otherwise."""
         return Quorums.majority(voters) if rules is None else quorums_of(voters, rules)
+
+    def estimated_time(self) -> int:
+        """Return the best guess of the replicated clock; by default, the newest link's time."""
+        return self.snapshot.time
 
     def draw_name(self) -> str:
         """Return a unique id of 64 random bits."""

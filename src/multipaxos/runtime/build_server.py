@@ -17,12 +17,13 @@ from multipaxos.loop.timers import BootTimeClock
 from multipaxos.machines import UnknownMachineError, find_machine, pipelines
 from multipaxos.machines.state_machine import StateMachine, UnknownVersionError
 from multipaxos.runtime.operations.first_start import save_first_state
-from multipaxos.runtime.operations.restore import backup_path, load_backup_file
+from multipaxos.runtime.operations.restore import KEEP_SUFFIX, backup_path, load_backup_file
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 from multipaxos.runtime.ports import NotStartedError, Storage
 from multipaxos.runtime.server import Server
 from multipaxos.runtime.storage import LogStorage
+from multipaxos.system.clock import wall_microseconds
 from multipaxos.trace import FileSink, Sink, TraceObserver
 
 if TYPE_CHECKING:
@@ -96,6 +97,7 @@ def _load_backup(replica: BaseReplicatedValue, path: Path) -> None:
         )
     else:
         path.unlink(missing_ok=True)
+        path.with_suffix(KEEP_SUFFIX).unlink(missing_ok=True)
 
 
 def _require_quorum_of_peers(replica: BaseReplicatedValue) -> None:
@@ -184,6 +186,7 @@ def _compose_replica(
     )
     # This option keeps the cluster from switching to a newer version of the state machine.
     replica.holds_version = options.holds_version
+    replica.wall_microseconds = wall_microseconds
     return replica
 
 

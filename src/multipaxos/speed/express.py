@@ -461,7 +461,7 @@ class Express(
 
     def _accept(self, accept: Accept) -> Accepted:
         """Accept a link, and have the vote saved."""
-        self.record_vote_time()
+        self.record_vote_time(is_new=True)
         accepted = self.paxos.receive_accept(accept)
         assert isinstance(accepted, Accepted), "PromiseKept: nothing was promised here"
         if self.is_watched and not self.events_are_only_counted:  # Somebody reads the trace.

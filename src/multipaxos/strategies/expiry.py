@@ -5,23 +5,27 @@ Each link of updates records the elapsed time. The sum is a replicated clock, th
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from math import inf
 from typing import Any
 
 from typing_extensions import override
 
-from composable_paxos import Accept, PeerID
+from composable_paxos import Accept, Accepted, Nack, PeerID, Prepare, Promise, ProposalID
+from multipaxos.chain.downtime import Estimator, Sighting, mark_for, newest_mark, sighting_of
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.evaluation import ComputeEffect
 from multipaxos.chain.expiry_index import ExpiryIndex
 from multipaxos.chain.ledger import LinkEffect
 from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
-from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.message_fields import Natural
+from multipaxos.chain.messages import CURRENT_RELEASE, Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.keyspace.databases import FlushChanges, has_garbage, split_qualified_key
 from multipaxos.machines.keyspace.entries import SECOND
-from multipaxos.machines.state_machine import EXPIRED
+from multipaxos.machines.state_machine import EXPIRED, Command
 
 REMOVALS_PER_LINK_MAX = 500
 """The most keys that one link removes, so that it does not delay other updates."""
@@ -31,24 +35,48 @@ IDLE_TICK_SECONDS = 10.0
 """
 How often an idle chain records the time while it has expiring keys.
 
-The time since the last link is in memory only. An orderly stop records it; a crash loses it, and
-keys then live that much longer.
+If too few voters have an estimate after a crash, keys live longer by the time since the last link.
 """
 FIRST_IDLE_TICK_SECONDS = 1.0
 """The first interval after a start. It then doubles, so that time passes between crashes too."""
 REMOVAL_DELAY_SECONDS = 0.005
 """How long a removal waits, so that keys that expire together share a link."""
+REQUEST_PREFIX = "time-"
+"""
+A WhereAreYou asks for sightings if its *birth* begins with this.
+
+A peer that does not know such requests replies with its position, and so delays no quorum.
+"""
+
+SIGHTINGS = Timer("sightings")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sighted:
+    """
+    Voter to the proposer whose request was named *asked_in*: my *sightings*.
+
+    Each has its age in microseconds in place of its instant. If *is_timed*, the sender was running
+    when the updates of its first sighting were proposed, and has counted from then.
+    """
+
+    asked_in: str
+    sightings: tuple[tuple[Natural, tuple[Natural, ...], Natural], ...] = ()
+    is_timed: bool = False
 
 
 class Expiring(BaseReplicatedValue):
     """
     Keeps the chain's time, and removes expired keys.
 
-    A proposer advances the time by what has elapsed since it first saw the previous updates
-    proposed. It uses its own clock, and subtracts that clock's possible error. So between two links
-    the chain's time never outruns true time, whoever proposes, and no key expires early
-    (invariant NeverEarly). The clock lags when a proposer saw the previous link late, and while no
-    server runs.
+    A proposer advances the time by what has elapsed on its own clock since it first saw the
+    previous updates proposed. So no second is counted twice, whoever proposes, and the chain's time
+    runs no faster than the fastest clock (invariant NothingEndsEarly).
+
+    After a start or a catch-up, a server has not seen the newest updates proposed: it has not
+    *timed* them. Before it proposes updates or serves reads, it asks its peers. It counts on from a
+    peer that has timed them. Otherwise it waits for a quorum, and proposes their estimate with a
+    mark; see :mod:`multipaxos.chain.downtime`.
 
     The leader proposes the removal of expired keys; if it is late, any server does. A key exists
     until a link removes it, because another server could still find it. So a master removes the
@@ -64,11 +92,30 @@ class Expiring(BaseReplicatedValue):
         """When this server started."""
         self._accepted_at = 0.0
         """When this server first saw the link that it has accepted."""
+        self._is_accepted_new = False
+        """Whether that link had just been proposed then."""
         self._proposed_at: dict[int, float] = {}
         """When this server made each link that it proposes, by number."""
         # Lua scripts may read the time before start(). Infinity makes the elapsed time 0 till then.
         self._last_updates_at = inf
         """When this server first saw the updates that were decided last."""
+        self._newest_updates = self.instance - 1
+        """The link of those updates, or a later link."""
+        self._is_timed = not any(sighting_of(self.durable, 0.0).times)  # True in a new chain.
+        """Whether this server has counted the time since those updates were proposed."""
+        self._has_backup = False
+        """Whether this server was started with a backup."""
+        self.seen_at = self.durable.seen_at
+        self._last_sighting_at = inf
+        """The instant of ``seen_at``, on the monotonic clock."""
+        self._earlier_sightings: tuple[Sighting, ...] = ()
+        """What this server knew at its start, or before it saw some updates late."""
+        self._peer_sightings: dict[PeerID, tuple[Sighting, ...]] = {}
+        """The newest reply of each peer."""
+        self._request_name = ""
+        """The random name of this process's requests for sightings."""
+        self._asked_in_instance: int | None = None
+        """The instance of the newest request; None once that is due again."""
         self._expiries = ExpiryIndex()
         """The expiry time of each key."""
         self._prebuilt_expiries: tuple[Snapshot, ExpiryIndex] | None = None
@@ -85,6 +132,10 @@ class Expiring(BaseReplicatedValue):
     @override
     def start(self) -> None:
         self._started_at = self._last_updates_at = self._accepted_at = self.now
+        self._has_backup = self.backup is not None
+        stopped = max(0, self.wall_microseconds() - self.seen_at) if self.seen_at else 0
+        self._last_sighting_at = self.now - stopped / SECOND
+        self._earlier_sightings = (sighting_of(self.durable, self._last_sighting_at),)
         self._rebuild_expiry_index()
         super().start()
 
@@ -99,15 +150,16 @@ class Expiring(BaseReplicatedValue):
     # -- the chain's time --------------------------------------------------------------------------
 
     def _elapsed_microseconds(self, since: float | None = None) -> int:
-        """Return a lower bound for the time elapsed *since*, by default since the last updates."""
+        """Return the time elapsed *since*, by default since the last updates."""
         if since is None:
             since = self._last_updates_at
-        seconds = (self.now - since) / (1 + self.settings.clock_rate_error)
-        return int(max(0.0, seconds) * SECOND)
+        return int(max(0.0, self.now - since) * SECOND)
 
     @override
     def next_link(self) -> Link | None:
         link = super().next_link()
+        if self._must_estimate:
+            link = self._estimate_before(link)
         if not isinstance(link, Updates):
             return link
         elapsed = self.record_proposal_time(after=self.links_in_flight())
@@ -117,10 +169,28 @@ class Expiring(BaseReplicatedValue):
         return Updates(updates=link.updates, passed=elapsed, tag=link.tag) if knows_time else link
 
     @override
-    def receive_accept(self, message: Accept) -> None:
-        if message.value is not self.paxos.state.accepted_value:
-            self.record_vote_time()
-        super().receive_accept(message)
+    def vote(self, message: Prepare | Accept) -> Promise | Accepted | Nack | None:
+        accepted_before = self.paxos.state.accepted_value
+        reply = super().vote(message)
+        accepted = self.paxos.state.accepted_value
+        if isinstance(accepted, Updates) and accepted != accepted_before:
+            self.record_vote_time(is_new=self._carries_new_link(message.proposal_id))
+        return reply
+
+    def _carries_new_link(self, proposal_id: ProposalID) -> bool:
+        """
+        Return whether the link that arrives under *proposal_id* was just made.
+
+        A master's number carries only new links. Under another number, its successor proposes what
+        phase 1 has found, which may be from before a stop. Without a master the number tells
+        nothing, so only a server that has been keeping the time assumes a new link.
+        """
+        return proposal_id.number == MASTERS_NUMBER or (self._is_timed and self.master is None)
+
+    @override
+    def voted_early(self, link: Link) -> None:
+        super().voted_early(link)
+        self._record_sighting()
 
     def record_proposal_time(self, *, after: Sequence[Link]) -> int:
         """Note that updates are proposed now, *after* some links; return the time to record."""
@@ -128,8 +198,10 @@ class Expiring(BaseReplicatedValue):
         for number, link in enumerate(after, self.instance):
             if isinstance(link, Updates):
                 since = self._proposed_at.get(number, self.now)
-        self._proposed_at[self.instance + len(after)] = self.now
-        return self._elapsed_microseconds(since)
+        elapsed = self._elapsed_microseconds(since)
+        # The next link records the fraction of a microsecond that this link leaves out.
+        self._proposed_at[self.instance + len(after)] = min(self.now, since + elapsed / SECOND)
+        return elapsed
 
     @override
     def backdate_proposal(self, number: int, microseconds: int) -> None:
@@ -137,35 +209,75 @@ class Expiring(BaseReplicatedValue):
         super().backdate_proposal(number, microseconds)
         self._proposed_at[number] -= microseconds / SECOND
 
-    def record_vote_time(self) -> None:
-        """Note that this server sees the link that it accepts for the first time."""
+    def record_vote_time(self, *, is_new: bool) -> None:
+        """Note the first vote for some updates, which were just proposed if *is_new*."""
         self._accepted_at = self.now
+        self._is_accepted_new = is_new
+        self._record_sighting()
+
+    def _record_sighting(self) -> None:
+        self._last_sighting_at = self.now
+        self.seen_at = self.wall_microseconds()
 
     def track_applied_updates(self, *, are_own: bool) -> None:
         """Count time from the accepted updates, which were just applied, and track their keys."""
         proposed_at = self._proposed_at.pop(self.instance - 1, self.now)
-        self._last_updates_at = proposed_at if are_own else self._accepted_at
+        self._newest_updates = self.instance - 1
+        self._count_from(proposed_at if are_own else self._accepted_at)
         if self.snapshot.retimed != ():  # The keys whose expiry may have changed; None for any.
             self._update_expiry_index()
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # instance_began comes too late: new members may make this server propose before it.
-        proposed_at = self._proposed_at.pop(self.instance, self.now)
-        if learned is None:  # The server skips ahead to a snapshot.
-            self._last_updates_at = self.now
+        proposed_at = self._proposed_at.pop(self.instance, None)
+        if learned is None:
             self._proposed_at = {}
-        elif isinstance(learned, Updates):
-            # Counting from a later instant is safe: it only loses time.
-            if learned == self.paxos.wish:  # This server's own proposal.
-                self._last_updates_at = proposed_at
-            elif learned == self.paxos.state.accepted_value:
-                self._last_updates_at = self._accepted_at
-            else:
-                self._last_updates_at = self.now
-        if self.early_votes:
-            self._accepted_at = self.now  # A pipelined vote may become an acceptance now.
+        # Only updates replace the sessions. A recovery keeps the snapshot, and skips no updates.
+        if snapshot.sessions is not self.snapshot.sessions:
+            self._time_new_updates(learned, proposed_at)
+            self._newest_updates = instance - 1
+        if self.early_votes:  # A pipelined vote may become an acceptance now.
+            self._accepted_at = max(self._started_at, self._last_sighting_at)
+            self._is_accepted_new = self._is_timed and self._accepted_at > self._started_at
         super().advance_instance(instance, snapshot, learned=learned)
+
+    def _time_new_updates(self, learned: Link | None, proposed_at: float | None) -> None:
+        """Count time from the updates *learned*; None stands for the updates in a snapshot."""
+        has_voted = learned is not None and learned == self.paxos.state.accepted_value
+        resolution = self.paxos.resolution if learned is not None else None
+        if learned is not None and learned == self.paxos.wish and proposed_at is not None:
+            self._count_from(proposed_at)
+        elif has_voted and self._is_accepted_new:
+            self._count_from(self._accepted_at)
+        elif not has_voted and resolution and self._carries_new_link(resolution.proposal_id):
+            self._count_from(self.now)  # The votes of others have overtaken the Accept.
+        elif self._has_backup and self.instance == 0:
+            self._count_from(self._started_at)  # Loading the backup has counted the time before.
+        else:
+            # The updates may have been proposed long before this server saw them.
+            self._earlier_sightings = self._sightings()[:1]
+            self._is_timed = False
+            self._last_updates_at = self._accepted_at if has_voted else self.now
+        if not has_voted:
+            self._record_sighting()
+            self._peer_sightings = {}
+
+    def _count_from(self, instant: float) -> None:
+        """Count from the *instant* at which the newest updates were proposed."""
+        self._last_updates_at = instant
+        if not self._is_timed:
+            self._is_timed = True
+            self._earlier_sightings = ()
+            self._peer_sightings = {}
+
+    @override
+    def estimated_time(self) -> int:
+        """Return the current time by this server's clocks alone, even beyond an expiry."""
+        since = self._last_updates_at
+        if self._must_estimate:
+            since = min(since, self._estimator().first_seen_at(self._sightings()))
+        return super().estimated_time() + self._elapsed_microseconds(since)
 
     @override
     def time_to_read_at(self) -> int:
@@ -189,12 +301,118 @@ class Expiring(BaseReplicatedValue):
         now = self.snapshot.time + self._elapsed_microseconds()
         return inf if next_expiry is None else (next_expiry - now) / SECOND
 
+    # -- counting downtime -------------------------------------------------------------------------
+
+    @property
+    def _must_estimate(self) -> bool:
+        """Whether the chain keeps a time, and this server does not know how much has elapsed."""
+        return not self._is_timed and self.snapshot.time > 0 and self.machine.keeps_time
+
+    @override
+    def is_steady(self) -> bool:
+        """Keep the fast path from proposing before the time is known, or learning old updates."""
+        is_old = isinstance(self.paxos.state.accepted_value, Updates) and not self._is_accepted_new
+        is_waiting = self._must_estimate and self.master == self.uid
+        return not (is_old or is_waiting) and super().is_steady()
+
+    @override
+    def takes_link(self, read: Command) -> bool:
+        """Put every read behind the mark, until the time is known."""
+        return self._must_estimate or super().takes_link(read)
+
+    @override
+    def waiting_updates(self) -> Iterable[Update]:
+        """Hold all updates back until the time is known, and call super() only then."""
+        return () if self._must_estimate else super().waiting_updates()
+
+    def _estimate_before(self, link: Link | None) -> Link | None:
+        """Ask for sightings. Return *link* if there is one, or the mark once a quorum replied."""
+        if link is None and not self.queue and self.lease is None:
+            return None
+        if self._asked_in_instance != self.instance:
+            self._ask_for_sightings()
+        has_quorum = self.quorums.can_decide([self.uid, *self._replying_peers()])
+        if link is not None or self.links_in_flight() or not has_quorum:
+            return link
+        voters = [self._sightings(), *map(self._peer_sightings.__getitem__, self._replying_peers())]
+        instant = self._estimator().agreed_instant(voters, is_alone=not self.peers)
+        self._last_updates_at = min(self._last_updates_at, instant)
+        return Updates(updates=(mark_for(self.instance),))
+
+    def _replying_peers(self) -> list[PeerID]:
+        return [uid for uid in self.peers if uid in self._peer_sightings]
+
+    def _ask_for_sightings(self) -> None:
+        self._asked_in_instance = self.instance
+        if not self._request_name:
+            # A longer name than a birth would not fit the wire.
+            self._request_name = REQUEST_PREFIX + self.draw_name()[len(REQUEST_PREFIX) :]
+        request = WhereAreYou(birth=self._request_name, release=CURRENT_RELEASE, asked_at=self.now)
+        for uid in self.peers:
+            self.send(uid, request)
+        self.set_timer(SIGHTINGS, self.settings.rejoin_seconds)
+
+    def timeout_sightings(self) -> None:
+        """Ask the peers again how long ago they saw the newest updates, if that is still needed."""
+        self._asked_in_instance = None
+        self.propose_next()
+
+    def _sightings(self) -> tuple[Sighting, ...]:
+        """Return this server's sightings, the oldest first."""
+        newest = sighting_of(self.durable, self._last_sighting_at)
+        if self._is_timed:
+            return Sighting(self.instance, (self.snapshot.time,), self._last_updates_at), newest
+        return *self._earlier_sightings, newest
+
+    def _estimator(self) -> Estimator:
+        return Estimator(
+            time=self.snapshot.time,
+            newest_updates=self._newest_updates,
+            newest_mark=newest_mark(self.snapshot),
+            rate_error=self.settings.clock_rate_error,
+        )
+
+    @override
+    def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
+        """Answer a member's request for sightings, and leave any other request to super()."""
+        is_from_member = envelope.chain_id == self.chain_id and envelope.sender in self.peers
+        if not (message.birth.startswith(REQUEST_PREFIX) and is_from_member):
+            super().receive_where_are_you(envelope, message)
+            return
+        sightings = tuple(
+            (instance, times, self._elapsed_microseconds(at))
+            for instance, times, at in self._sightings()
+        )
+        reply = Sighted(asked_in=message.birth, sightings=sightings, is_timed=self._is_timed)
+        self.send(envelope.sender, reply)
+
+    @override
+    def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
+        """Count a peer that has answered the request for sightings without any."""
+        super().receive_i_am_at(envelope, message)
+        if envelope.chain_id == self.chain_id:
+            self.receive_sighted(envelope, Sighted(asked_in=message.asked_in))
+
+    def receive_sighted(self, envelope: Envelope, message: Sighted) -> None:
+        """Keep a peer's sightings. If it has timed the newest updates, no estimate is needed."""
+        if message.asked_in != self._request_name or not self._must_estimate:
+            return
+        sightings = tuple(
+            Sighting(instance, times, self.now - age / SECOND)
+            for instance, times, age in message.sightings
+        )
+        self._peer_sightings[envelope.sender] = sightings
+        timed_at = self._estimator().first_seen_at(sightings[:1])
+        if message.is_timed and timed_at < inf:
+            self._count_from(min(self._last_updates_at, timed_at))
+            self._schedule_next_expiry()
+        self.propose_next()
+
     # -- removing keys -----------------------------------------------------------------------------
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         if learned is None:
-            self._last_updates_at = self.now
             self._rebuild_expiry_index()
         elif isinstance(learned, Updates):
             self._update_expiry_index()
@@ -237,7 +455,7 @@ class Expiring(BaseReplicatedValue):
         )
         has_expiring_keys = self._expiries.earliest_time is not None
         if not expired_keys and has_expiring_keys and (records_time or is_due):
-            # This removes nothing, but records the time, which a restart would lose.
+            # This removes nothing, but records the time, which a restart might lose.
             expired_keys = [self._expiries.earliest_key]
         if not expired_keys and has_garbage(self.snapshot.value):
             expired_keys = [""]  # Any key will do.
@@ -310,13 +528,12 @@ class Expiring(BaseReplicatedValue):
             self.cancel_timer(Timer.EXPIRY)
             return
         now = super().time_to_read_at() + self._elapsed_microseconds()
-        remaining_seconds = (next_expiry - now) / SECOND
-        delay_seconds = max(0.0, remaining_seconds) * (1 + self.settings.clock_rate_error)
+        delay_seconds = max(0.0, (next_expiry - now) / SECOND)
         if self._removal_request_id in self.queue:
             self._scheduled_expiry = None  # Its link may leave keys with the same expiry time.
         if self._removal_request_id in self.queue or not self._is_expiry_leader():
             delay_seconds += self.settings.retransmit_seconds
-        tick_seconds = self._idle_tick_seconds() * (1 + self.settings.clock_rate_error)
+        tick_seconds = self._idle_tick_seconds()
         self.set_timer(Timer.EXPIRY, min(delay_seconds, tick_seconds) + REMOVAL_DELAY_SECONDS)
 
     def _is_expiry_leader(self) -> bool:

@@ -55,7 +55,7 @@ class Recovering(BaseReplicatedValue):
         to_repropose = self._early_voted_updates()
         rules = self.first_rules() if old_charter is None else old_charter.rules
         rules = replace(rules, promise_size=0, accept_size=0)  # Quorum sizes; 0 means a majority.
-        first_link = first_link_after(self.instance, self.wall_microseconds)
+        first_link = first_link_after(self.instance, self.wall_microseconds())
         self._begin_incarnation(votes_from=first_link)
         old_member = None if old_charter is None else old_charter.member(self.uid)
         member = replace(old_member or Member(uid=self.uid), birth=self.birth, replaces="")

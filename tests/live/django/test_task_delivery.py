@@ -256,6 +256,29 @@ for message, age_seconds in (overdue, 3700), (held, 1800):
     assert project.runs() == ["overdue"]
 
 
+def test_a_stop_of_all_servers_uses_up_no_attempt(project):
+    """Each stop outlasts the silence after which the second worker would return the task."""
+    project.set_options(visibility_timeout=1)
+    for _ in range(2):
+        project.start_worker()
+    project.send("late.delay('running', until='go')")
+    project.wait_for_runs("running")
+
+    for _ in range(3):
+        project.send("""
+signal_server(signal.SIGSTOP)
+time.sleep(2)
+signal_server(signal.SIGKILL)
+store.get("up")
+(key,) = broker().keys("unacked_attempts:*")
+assert broker().scard(key) == 1
+""")
+    project.touch("go")
+
+    project.send("wait_until(is_drained)")
+    assert project.runs() == ["running"]
+
+
 def test_only_a_death_counts_as_an_attempt_and_only_a_death_repeats_a_task(project):
     worker = project.start_worker()
 

@@ -2,14 +2,18 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
+from typing import Any
 
 from typing_extensions import override
 
+from multipaxos.chain.downtime import Estimator
 from multipaxos.chain.links import Link, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.bugs.bug import bug, redis_clients_plan
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NOTHING_ENDS_EARLY
 from multipaxos.machines.state_machine import Command
+from multipaxos.strategies.expiry import Expiring
 
 MICROSECONDS_PER_SECOND = 1_000_000
 
@@ -49,6 +53,71 @@ class CountsSecondsTwice(BaseReplicatedValue):
             self._counted_at = self.now
             return replace(link, passed=max(0, elapsed_us))
         return link
+
+
+downtime_bug = partial(
+    bug,
+    breaks=(NOTHING_ENDS_EARLY,),
+    master=True,
+    plan={"state": "dictionary", "founded": True, "faults": "cruel"},
+    not_explored="no time passes while states are explored; multipaxos simulate has clocks.",
+)
+
+
+@downtime_bug("downtime-by-one-clock")
+class TrustsOneTimeOfDay(BaseReplicatedValue):
+    """
+    Counts a stop by its own time of day alone.
+
+    Mistake: after a restart, the server adds the time since its last save, and asks nobody. If its
+    clock was put forward meanwhile, every lock expires at once.
+
+    Rule: the second highest of several readings lies within the right ones, if only one is wrong
+    (Lamport and Melliar-Smith, Synchronizing Clocks in the Presence of Faults, 1985).
+
+    Met: where a host boots with a wrong date, and its cache drops all keys on loading them.
+    """
+
+    def _sightings(self: Any) -> Any:
+        self._last_updates_at = min(self._last_updates_at, self._last_sighting_at)
+        return Expiring._sightings(self)  # noqa: SLF001
+
+
+@downtime_bug("downtime-from-first-save")
+class KeepsAnOldTimeOfDay(BaseReplicatedValue):
+    """
+    Saves new links with an old time of day.
+
+    Mistake: the server records the time of day only once. After a restart, it takes all the time
+    since then for a stop, although links have already recorded most of it.
+
+    Rule: a saved time must be no earlier than the state that is saved with it (Gray and Cheriton,
+    Leases, 1989, section 5: a clock that runs ahead at the server ends a lease too early).
+
+    Met: where a timestamp is kept in a file of its own, which is written less often.
+    """
+
+    def _record_sighting(self) -> None:
+        self._last_sighting_at = self.now
+        self.seen_at = self.seen_at or self.wall_microseconds()
+
+
+@downtime_bug("downtime-mark-ignored")
+class IgnoresTheMark(BaseReplicatedValue):
+    """
+    Believes a voter that has missed a stop.
+
+    Mistake: the chain has lost time in an earlier stop, while a voter was away. That voter's clock
+    is right, but its estimate includes the lost time. So it confirms a clock that is ahead.
+
+    Rule: two readings confirm each other only if they measure the same interval (Lamport and
+    Melliar-Smith, Synchronizing Clocks in the Presence of Faults, 1985).
+
+    Met: where the median of several estimates is trusted, however old each estimate's basis is.
+    """
+
+    def _estimator(self: Any) -> Estimator:
+        return replace(Expiring._estimator(self), newest_mark=-1)  # noqa: SLF001
 
 
 @bug(

@@ -1,13 +1,15 @@
-"""Checks that the chain's replicated clock, by which keys expire, never outruns real time."""
+"""Checks that the chain's time, by which keys expire, never outruns the fastest clock."""
 
 from math import inf
 
-from multipaxos.chain.links import Link, Updates
+from multipaxos.chain.downtime import MARK_CLIENT
+from multipaxos.chain.links import Link, Updates, updates_in
 from multipaxos.instruments.invariants.names import NOTHING_ENDS_EARLY
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
 MICROSECONDS_PER_SECOND = 1_000_000
-ROUNDING_SECONDS = 1e-6
+ROUNDING_SECONDS = 3e-6
+"""A link carries up to a microsecond over, and a stop lies between two rounded times of day."""
 
 
 class ChainTimeChecker:
@@ -16,18 +18,29 @@ class ChainTimeChecker:
 
     A link is proposed after the start of the event that chose the previous link, and before it is
     chosen itself. (An event is a server's handling of one message, request or timeout.) So from the
-    link that sets a key to any later link, the chain's time may grow by as much as real time
-    between these two instants. For a pipelined link, the first instant is the start of the event
-    that proposed it. For the link of a slow Lua script, it is the script's call.
+    link that sets a key to any later link, the chain's time may grow by as much as the fastest
+    clock does between these two instants, even if all servers were stopped. For a pipelined link,
+    the first instant is the start of the event that proposed it. For the link of a slow Lua script,
+    it is the script's call.
+
+    After a server's time of day has jumped, a mark may also make up for the time that the chain has
+    lost since the previous mark; see :mod:`multipaxos.chain.downtime`.
     """
 
     def __init__(self) -> None:
-        self.time = 0.0
-        """The chain's time."""
         self._last_event_started_at = 0.0
         """When the event began that chose the last link."""
-        self._lowest_offset = inf
-        """The chain's time minus real time, at the moment when it lagged the most."""
+        self._checked_at = 0.0
+        """When the last updates were chosen."""
+        self._allowance = inf
+        """How many seconds the chain's time could have gained then, without ending a key early."""
+        self._allowance_since_mark = inf
+        """The same for the link since the newest mark that allows the most."""
+
+    def excuse_mark(self, link: Link) -> None:
+        """Let *link* record any time, if it has a mark."""
+        if _has_mark(link):
+            self._allowance = self._allowance_since_mark = inf
 
     def check_chosen(
         self,
@@ -37,23 +50,37 @@ class ChainTimeChecker:
         event_started_at: float,
         now: float,
         created_at: float = inf,
+        rate: float = 1.0,
+        has_clock_jumped: bool = False,
     ) -> None:
         """
         Check the link *number*, chosen *now* in an event that began at *event_started_at*.
 
         If *link* may have been created before the previous link was chosen, *created_at* is the
-        earliest possible time.
+        earliest possible time. *rate* is that of the fastest clock so far.
         """
-        if isinstance(link, Updates):  # Only a batch of client requests advances the clock.
-            elapsed_microseconds = link.passed
-            self.time += elapsed_microseconds / MICROSECONDS_PER_SECOND
-            gained_seconds = self.time - now - self._lowest_offset
-            earliest = min(self._last_event_started_at, created_at)
-            self._lowest_offset = min(self._lowest_offset, self.time - earliest)
-            if gained_seconds > ROUNDING_SECONDS:
-                raise InvariantViolation(
-                    NOTHING_ENDS_EARLY,
-                    number,
-                    f"a key that an earlier link set ends {gained_seconds:.3f} s too early",
-                )
+        earliest = min(self._last_event_started_at, created_at)
         self._last_event_started_at = event_started_at
+        if not isinstance(link, Updates):  # Only a batch of client requests advances the clock.
+            return
+        unrecorded = rate * (now - self._checked_at) - link.passed / MICROSECONDS_PER_SECOND
+        self._checked_at = now
+        own_allowance = rate * (now - earliest)
+        allowance = self._allowance + unrecorded
+        since_mark = self._allowance_since_mark + unrecorded
+        has_mark = _has_mark(link)
+        if has_mark and has_clock_jumped and allowance < 0:
+            allowance = min(0.0, since_mark)
+        self._allowance = min(allowance, own_allowance)
+        is_first = has_mark or since_mark == inf
+        self._allowance_since_mark = own_allowance if is_first else max(since_mark, own_allowance)
+        if allowance < -ROUNDING_SECONDS:
+            raise InvariantViolation(
+                NOTHING_ENDS_EARLY,
+                number,
+                f"a key that an earlier link set ends {-allowance:.3f} s too early",
+            )
+
+
+def _has_mark(link: Link) -> bool:
+    return any(update.client == MARK_CLIENT for update in updates_in(link))

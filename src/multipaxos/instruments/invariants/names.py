@@ -56,7 +56,7 @@ RULES: Mapping[str, str] = MappingProxyType(
         ONE_READER: "at most one server believes at one instant that it may answer reads alone",
         LINEARIZABLE: "what the clients saw fits one order of single steps",
         PROGRESS: "once the faults stop, every request is answered",
-        NOTHING_ENDS_EARLY: "between two links, the chain's time grows no more than true time",
+        NOTHING_ENDS_EARLY: "between two links, the chain's time outruns no clock",
         STEPS_ALLOWED: "a server takes only steps that the proved rules allow",
     }
 )

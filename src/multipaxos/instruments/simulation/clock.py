@@ -16,6 +16,9 @@ from composable_paxos import PeerID
 K = TypeVar("K", bound=Hashable)
 Action: TypeAlias = Callable[[], None]
 
+EPOCH_MICROSECONDS = 10**15
+"""The time of day when a run begins."""
+
 
 @dataclass(slots=True, eq=False)
 class ScheduledCall:
@@ -156,6 +159,8 @@ class SimulatedClock:
         """Create a clock that shows *origin_seconds* at this moment."""
         self._time = time
         self.rate = rate
+        self.wall_error_seconds = 0.0
+        """How far the server's time of day is ahead. Unlike this clock, it can jump."""
         self._gate = gate
         self._virtual_origin = time.now
         self._local_origin = origin_seconds
@@ -182,6 +187,10 @@ class SimulatedClock:
     def peek(self) -> float:
         """Read the clock without triggering a stall. This is for checkers, not for the server."""
         return self._local_origin + (self._time.now - self._virtual_origin) * self.rate
+
+    def wall_microseconds(self) -> int:
+        """Return the server's time of day."""
+        return EPOCH_MICROSECONDS + round(1e6 * (self._time.now + self.wall_error_seconds))
 
     def to_virtual_time(self, reading: float) -> float:
         """Return the virtual time at which the clock shows *reading*, by its present rate."""

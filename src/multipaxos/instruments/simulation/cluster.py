@@ -20,9 +20,6 @@ from multipaxos.instruments.simulation.servers.processes import Processes
 from multipaxos.machines.keyed_machine import SCANNING_COMMANDS
 from multipaxos.machines.state_machine import Command
 
-EPOCH_MICROSECONDS = 10**15
-"""What every wall clock shows when a run begins."""
-
 
 class SimulatedCluster(Processes):
     """
@@ -168,7 +165,17 @@ class SimulatedCluster(Processes):
         """Let the clock of *uid* run at *rate* from now on."""
         server = self.servers[uid]
         server.clock.set_rate(rate)
+        self.fastest_rate = max(self.fastest_rate, rate)
         server.trace.record("clock rate", {"rate": rate})
+
+    def jump_clock(self, uid: PeerID, seconds: float) -> None:
+        """Put the time of day of *uid* forward by *seconds*, or back if they are negative."""
+        self.servers[uid].clock.wall_error_seconds += seconds
+        self.jumped_seconds += abs(seconds)
+
+    def highest_reading(self, at: float) -> float:
+        """Return the most seconds that any clock can have counted by the virtual time *at*."""
+        return at * self.fastest_rate + self.jumped_seconds
 
     def cut_at_save(
         self, uid: PeerID, cut: CrashPoint, *, amount: float = 0.5, power: bool = False
@@ -240,7 +247,6 @@ class SimulatedCluster(Processes):
             replica = server.replica
             if replica.chain_id == chain.name:
                 branch = BranchPoint(predecessor=chain, instance=replica.instance, at=self.time.now)
-                replica.wall_microseconds = self._wall_microseconds()
                 replica.go_on_alone()
                 self.chains.expect_recovery(
                     replica.chain_id, replica.instance, replica.snapshot, branch
@@ -257,7 +263,7 @@ class SimulatedCluster(Processes):
         runs beside the original, and only the disk of *uid* must be empty.
         """
         snapshot = state.snapshot
-        first_link = first_link_after(state.instance, self._wall_microseconds())
+        first_link = first_link_after(state.instance, self.servers[uid].clock.wall_microseconds())
         assert snapshot.charter is not None, "a backup holds the chain's rules"
         replicated_settings = snapshot.charter.rules
         value = self.machine.upgraded_from(replicated_settings.machine_version, snapshot.value)
@@ -276,9 +282,6 @@ class SimulatedCluster(Processes):
             self.chains.expect_restore(backup, branch=None)
         else:
             self.chains.expect_restore(backup, branch)
-
-    def _wall_microseconds(self) -> int:
-        return EPOCH_MICROSECONDS + round(1e6 * self.time.now)
 
     # -- the network -------------------------------------------------------------------------------
 

@@ -64,6 +64,7 @@ CRASHES = (
     FaultKind.POWER_FAILURE,  # Of one server.
     FaultKind.LOST_DISK,
     FaultKind.POWER_CUT,  # Of all servers.
+    FaultKind.CLOCK_JUMP,  # It restarts all servers.
 )
 """The kinds of fault that kill the process of one server, or the processes of all servers."""
 

@@ -76,7 +76,7 @@ from multipaxos.server_status import Outsider, ServerStatus
 from multipaxos.speed.express import Express
 from multipaxos.speed.local_copies import LocalCopies
 from multipaxos.strategies.hand_over import HandingOver
-from multipaxos.system.clock import clock_name, wall_milliseconds
+from multipaxos.system.clock import clock_name
 from multipaxos.system.memory import OUT_OF_MEMORY, is_out_of_memory
 from multipaxos.trace import TraceObserver
 from multipaxos.trace.quorums import quorums_for_header
@@ -537,7 +537,6 @@ class Node:
             raise StillProbingError("it has just started")
         self._probe_all_peers()
         self._quorum_loss.require_quorum_lost()
-        replica.wall_microseconds = 1000 * wall_milliseconds()
         self.driver.run(replica.go_on_alone)
         self.driver.wait_for_save()
         if replica.chain_id == chain_id:

@@ -183,7 +183,8 @@ def backup_chunks(
             machine=replica.machine.kind,
             version=replica.machine.version,
             rules=asdict(settings) | nonzero_fields,
-            time=replica.time_to_read_at(),  # The replicated clock, by which keys expire.
+            # The replicated clock, by which keys expire. In an outage, no link records it.
+            time=replica.estimated_time() if is_stale else replica.time_to_read_at(),
             entries=entries_total,
         )
     )

@@ -15,6 +15,7 @@ Each later ``save`` record holds what has changed since the previous save.
 The module :mod:`.records` adds a length and a checksum to each record.
 """
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
@@ -83,6 +84,14 @@ A placeholder for the link that the previous save recorded as accepted. It avoid
 link twice.
 """
 _ABSENT = Raw()
+_SEEN_AT_FORMAT = b'{"promised":[%d,"seen at"],'
+"""
+How a save record begins if the state has a time of day, ``seen_at``.
+
+Format 5 allows no further field. So the time takes the name of a field that follows, and a JSON
+decoder keeps only the later value. Only the last record's time counts.
+"""
+_SEEN_AT_PATTERN = re.compile(rb'\{"promised":\[(\d{1,18}),"seen at"\],')
 
 
 class LogHeader(FileIdentity, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -156,7 +165,10 @@ def encode_save(state: DurableState, before: DurableState, decided: Iterable[Dec
         early_votes = ()
     if state.early_votes:
         record.early = tuple(map(early_vote_to_wire, new_votes(early_votes, state.early_votes)))
-    return to_json(record)
+    payload = to_json(record)
+    if not state.seen_at:
+        return payload
+    return b"".join((_SEEN_AT_FORMAT % state.seen_at, memoryview(payload)[1:]))
 
 
 def _link_or_reference(link: Link, accepted: Link | None, early_votes: Iterable[EarlyVote]) -> Raw:
@@ -248,13 +260,14 @@ def read_log(
         snapshot = _read_checkpoint(records, header, history)
     link_number = header.link
     saves = header.saves
-    last_save = None
+    last_save = seen_at = None
     incarnation = last_accepted = b""
     early_votes: list[EarlyVote] = []
     for kind, payload in records:
         if kind != SAVE:
             raise CorruptStateError("a part of the checkpoint lies among the saves")
         last_save = decode(payload, _save_decoder)
+        seen_at = _SEEN_AT_PATTERN.match(payload)
         for raw in last_save.decided:
             encoded_link = _resolve_link(raw, last_accepted, early_votes)
             history.add((link_number, encoded_link))
@@ -281,6 +294,7 @@ def read_log(
         decode_votes(incarnation, snapshot),
         instance=link_number,
         acceptor=_acceptor_state(last_save, last_accepted),
+        seen_at=int(seen_at[1]) if seen_at else 0,
     )
     return StateFileContents(
         identity=identity, saves=saves, state=replace(state, early_votes=tuple(early_votes))

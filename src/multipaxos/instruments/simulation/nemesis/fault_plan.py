@@ -44,6 +44,7 @@ class FaultKind(StrEnum):
     ONE_WAY = "one-way"  # A partition in one direction only.
     BRIDGE = "bridge"  # A partition in which both sides reach one server.
     CLOCK = "clock"  # A clock changes its rate.
+    CLOCK_JUMP = "clock jump"  # All servers restart, and one's time of day jumps meanwhile.
 
 
 class PermanentFailure(StrEnum):
@@ -203,6 +204,7 @@ _ROUGH_PROBABILITIES = {
     FaultKind.ONE_WAY: 0.06,
     FaultKind.BRIDGE: 0.04,
     FaultKind.CLOCK: 0.1,
+    FaultKind.CLOCK_JUMP: 0.03,
 }
 
 _BOUNDS_BY_LEVEL = {

@@ -29,6 +29,9 @@ the server reads its clock for the n-th time from now, and this is the largest n
 clock a few times in each event.
 """
 
+CLOCK_JUMP_SECONDS = 20.0
+"""How far a time of day may jump back. It may jump forward three times as far."""
+
 READS_AFTER_PAUSE = 6
 """
 The number of client reads that are sent to the master as it wakes from a pause. It
@@ -74,6 +77,8 @@ class Nemesis:
         self._permitted_changes: list[Command] = []
         """The membership changes that a simulated operator was permitted to make."""
         self._lost_disks: set[PeerID] = set()
+        self._wrong_clock: PeerID | None = None
+        """The only server whose time of day may jump."""
         self.failed_servers: tuple[PeerID, ...] = ()
         """The servers that remain unavailable after :meth:`stop` has repaired the rest."""
         self.fault_log: list[tuple[float, str]] = []
@@ -246,6 +251,15 @@ class Nemesis:
         """Cut the power of all servers at once."""
         for uid in self.cluster.uids:
             self._power_failure(fault, uid)
+        return True
+
+    def _clock_jump(self, fault: Fault, uid: PeerID) -> bool:
+        """Kill all servers, and set a time of day wrong. It is always the same server's."""
+        self._wrong_clock = self._wrong_clock or uid
+        for each in self.cluster.uids:
+            self._crash(fault, each)
+        # Three of four jumps go forward, which is the direction that can end a key early.
+        self.cluster.jump_clock(self._wrong_clock, CLOCK_JUMP_SECONDS * (4 * fault.magnitude - 1))
         return True
 
     def _lost_disk(self, fault: Fault, uid: PeerID) -> bool:

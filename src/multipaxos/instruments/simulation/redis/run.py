@@ -482,7 +482,9 @@ class RedisRun:
                 write_history_trimmed_to=self._write_history_trimmed_to,
             ).check()
         for connection in self.record.connections:
-            check_backup(connection, self._applied.model, self._allowed_errors)
+            check_backup(
+                connection, self._applied.model, self._allowed_errors, self._cluster.highest_reading
+            )
 
     def transcript(self, violation: InvariantViolation | None = None) -> list[str]:
         """

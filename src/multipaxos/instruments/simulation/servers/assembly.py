@@ -60,6 +60,9 @@ FOUNDED_CHAIN = "chain-1"
 class ClusterAssembly(ABC):
     """Simulated servers with their disks, clocks and network, and their observers and checkers."""
 
+    jumped_seconds = 0.0
+    """The total of all jumps of a time of day, in either direction."""
+
     def __init__(  # noqa: PLR0913 - all that a run depends on
         self,
         servers: Sequence[PeerID] = ("A", "B", "C"),
@@ -158,6 +161,8 @@ class ClusterAssembly(ABC):
         Requests that simulated clients create directly are in :attr:`calls`.
         """
         rates = rates or {}
+        self.fastest_rate = max([1.0, *rates.values()])
+        """The highest rate that any clock has had."""
         self.servers = {uid: self._build_server(uid, rates.get(uid, 1.0)) for uid in servers}
         self.addresses = Addresses(self.uids, self.founders, messengers)
         on_violation = self._record_violation if tolerant else raise_violation
@@ -256,10 +261,15 @@ class ClusterAssembly(ABC):
         created_at = self._earliest_creation_time(chosen.value)
         check = partial(
             chain.time_checker.check_chosen,
+            rate=min(self.fastest_rate, 1 + self.settings.clock_rate_error),
+            has_clock_jumped=self.jumped_seconds > 0,
             event_started_at=event_started_at,
             now=self.time.now,
             created_at=created_at,
         )
+        charter = chain.invariants.applied.model.prefixes[-1].charter
+        if self.jumped_seconds and charter is not None and len(charter.voters) == 1:
+            chain.time_checker.excuse_mark(chosen.value)  # A lone server trusts its time of day.
         chain.invariants.run_check(check, chosen.link, chosen.value)
         if self.traced:
             self.servers[chosen.acceptors[-1]].trace.record("chosen", chosen.traced)

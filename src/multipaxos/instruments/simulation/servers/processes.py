@@ -233,6 +233,7 @@ class Processes(ClusterAssembly):
             state=state,
             rng=Random(f"{self.seed}/{server.uid}/{server.starts}"),
         )
+        replica.wall_microseconds = server.clock.wall_microseconds
         if replica.founding is not None:
             server.backup = None
         replica.backup = replica.backup or server.backup

@@ -101,14 +101,14 @@ RULES = (
     ),
     Rule(
         id="chains-time",
-        title="A link gives a lower bound on elapsed time",
+        title="A link records the elapsed time",
         text="Keys expire by the chain's time, which is the same on all servers. A proposer adds "
-        "what has passed since it first saw the last link proposed, minus clock error. So no key "
-        "expires early, no matter who proposes.",
+        "what has passed since it first saw the last link proposed. So no second is counted "
+        "twice, no matter who proposes.",
         invariant=NOTHING_ENDS_EARLY,
         paper="Leases (Gray and Cheriton), 2",
         function="multipaxos.strategies.expiry:Expiring.record_proposal_time",
-        mark="return self._elapsed_microseconds",
+        mark="elapsed = self._elapsed_microseconds",
     ),
 )
 

@@ -6,6 +6,7 @@ state after that link. Unless the client requested a STALE backup, that state mu
 write that was acknowledged before the backup began (linearizability).
 """
 
+from collections.abc import Callable
 from dataclasses import asdict
 from hashlib import sha256
 from io import BytesIO
@@ -34,12 +35,15 @@ _REFUSALS = ("REFUSED busy", "REFUSED this server has no state")
 
 
 def check_backup(
-    connection: RecordedConnection, model: ReferenceModel, allowed_errors: AllowedErrors
+    connection: RecordedConnection,
+    model: ReferenceModel,
+    allowed_errors: AllowedErrors,
+    highest_reading: Callable[[float], float],
 ) -> None:
     """
     Check as much of a backup as *connection* has fetched. Raises InvariantViolation.
 
-    *model* has the true state after each link.
+    *model* has the true state after each link. *highest_reading* bounds the clocks at an instant.
     """
     calls = [call for call in connection.calls if call.requests[0][:2] == BACKUP and call.returned]
     if refused := [call for call in calls if isinstance(call.replies[0], Exception)]:
@@ -50,7 +54,9 @@ def check_backup(
     if not chunks:
         return
     try:
-        problem = _header_problem(calls[0], chunks[0], model) or _state_problem(chunks, model)
+        problem = _header_problem(calls[0], chunks[0], model, highest_reading) or _state_problem(
+            chunks, model
+        )
     except BackupError as error:
         problem = f"cannot be restored: {error}"
     if problem:
@@ -69,7 +75,10 @@ def _check_refusal(call: RecordedCall, allowed_errors: AllowedErrors) -> None:
 
 
 def _header_problem(
-    first_call: RecordedCall, first_chunk: RecordedCall, model: ReferenceModel
+    first_call: RecordedCall,
+    first_chunk: RecordedCall,
+    model: ReferenceModel,
+    highest_reading: Callable[[float], float],
 ) -> str:
     """Describe the error in the header of the backup that *first_call* began, or return ""."""
     assert first_chunk.returned is not None, "it has a reply"
@@ -84,7 +93,7 @@ def _header_problem(
             f"ends with link {header.link}, "
             f"but a server had learned link {newest_link} when it began"
         )
-    if not expected.time <= header.time <= first_chunk.returned.seconds * SECOND:
+    if not expected.time <= header.time <= highest_reading(first_chunk.returned.seconds) * SECOND:
         return "has a wrong time, so that keys would expire too early or too late"
     if expected.charter is not None and (
         header.version != version_of_machine(expected.charter)
