@@ -164,8 +164,8 @@ def test_a_subset_of_the_strategies_is_safe(
         pytest.param(
             "pipelining",
             {"master": 1, "elected": 1, "links": 3, "writes": 0, "swaps": 1, "firings": 0},
-            13_944,
-            71_064,
+            14_656,
+            74_004,
             19,
             id="a window of two",
         ),

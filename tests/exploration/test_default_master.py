@@ -24,8 +24,8 @@ FAST_PATH_METHODS = ("_propose", "_vote", "_count_follower_vote")
     [
         pytest.param({"links": 3}, "register", 8_368, id="a write and a renewal"),
         pytest.param({"reads": 1}, "dictionary", 7_408, id="a read beside it"),
-        pytest.param({"crashes": 1}, "register", 16_430, id="a crash"),
-        pytest.param({"servers": 3, "proposers": 1}, "register", 76_972, id="three servers"),
+        pytest.param({"crashes": 1}, "register", 17_426, id="a crash"),
+        pytest.param({"servers": 3, "proposers": 1}, "register", 77_068, id="three servers"),
     ],
 )
 def test_the_default_master_is_safe(

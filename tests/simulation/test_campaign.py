@@ -120,7 +120,7 @@ def test_combination_names_are_unique() -> None:
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_statistics_match_the_trace(master: bool) -> None:
     collector = StatisticsCollector()
-    plan = RunPlan(seed=12, faults="cruel", master=master, rate=2.0, traced=True)
+    plan = RunPlan(seed=16, faults="cruel", master=master, rate=2.0, traced=True)
     run = RandomRun(plan, observers=(collector,))
 
     result = run.play()

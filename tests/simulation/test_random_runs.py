@@ -26,7 +26,7 @@ def test_no_fault_breaks_an_invariant(faults: str, master: bool) -> None:
     fault_counts: Counter[str] = Counter()
     answered = 0
 
-    for seed in range(4, 11):
+    for seed in range(4, 13):
         result = RandomRun(RunPlan(seed=seed, master=master, faults=faults, seconds=45)).play()
         fault_counts.update(result.happened)
         answered += result.answered

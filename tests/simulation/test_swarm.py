@@ -176,6 +176,7 @@ def test_an_old_duplicate_arrives_just_before_a_similar_new_message() -> None:
 def test_each_server_is_built_from_its_swarm_configuration() -> None:
     run = RandomRun(replace(SWARM_PLAN, seconds=1))
     run.play()
+    run.cluster.start()  # A minority may have stayed down.
 
     assert run.swarm is not None
     for uid, server_config in run.swarm.servers.items():
