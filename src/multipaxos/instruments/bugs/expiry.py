@@ -83,7 +83,7 @@ class TrustsOneTimeOfDay(BaseReplicatedValue):
         return Expiring._sightings(self)  # noqa: SLF001
 
 
-@downtime_bug("downtime-from-first-save")
+@downtime_bug("downtime-overstated")
 class KeepsAnOldTimeOfDay(BaseReplicatedValue):
     """
     Saves new links with an old time of day.
