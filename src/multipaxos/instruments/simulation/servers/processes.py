@@ -147,6 +147,7 @@ class Processes(ClusterAssembly):
         """Let the clock of *uid* run at *rate* from now on."""
         server = self.servers[uid]
         server.clock.set_rate(rate)
+        self.fastest_rate = max(self.fastest_rate, rate)
         server.trace.record("clock rate", {"rate": rate})
 
     def pause(self, uid: PeerID, *, stops_clock: bool = False) -> None:
@@ -254,6 +255,7 @@ class Processes(ClusterAssembly):
             state=state,
             rng=Random(f"{self.seed}/{server.uid}/{server.starts}"),
         )
+        replica.wall_microseconds = server.clock.wall_microseconds
         if replica.founding is not None:
             server.backup = None
         replica.backup = replica.backup or server.backup
