@@ -109,8 +109,7 @@ def test_only_a_process_that_has_never_reached_its_cluster_is_told_to_wait_longe
     machine.start("-c", reader_program, **local_variables).wait_for(advice)
 
 
-def test_a_voter_serves_metrics_and_can_disable_lease_reads(machine):
-    """Without lease reads, each read is ordered through a link of its own."""
+def test_a_voter_serves_metrics_and_reads_without_a_link_or_a_lease(machine):
     address = f"127.0.0.1:{machine.free_port()}"
     program = f"""
 store = join(metrics={address!r}, timeout_seconds=100)
@@ -126,7 +125,7 @@ signal.pause()
 
     process.wait_for(" .\n")
 
-    assert "links: 20 ." in process.printed
+    assert "links: 1 ." in process.printed
     for path, text in (("metrics", b"multipaxos_ready 1"), ("readyz", b"")):
         with build_opener(ProxyHandler({})).open(f"http://{address}/{path}") as page:
             assert text in page.read()

@@ -258,19 +258,11 @@ while True:
 """
 
 
-@pytest.mark.parametrize(
-    "name, reason",
-    [
-        ("a", "runs a release before 0.14.0, or has lease_reads=false"),
-        ("client", "is no voter, and so is not told of changes"),
-    ],
-)
-def test_the_log_and_the_admin_page_say_why_there_are_no_copies(replicas, name, reason):
-    replicas.start_idle("b")
-    replicas.start_idle("c", settings="lease_reads=false")
-    replicas.start_idle({"a"} - {name})
+def test_the_log_and_the_admin_page_say_why_there_are_no_copies(replicas):
+    reason = "is no voter, and so is not told of changes"
+    replicas.start_idle("abc")
 
-    program = replicas.start(name, HELPERS + WAIT_FOR_REASON)
+    program = replicas.start("client", HELPERS + WAIT_FOR_REASON)
 
     program.wait_for(f"{reason}\n")  # The line in the log.
     program.wait_for(f"{reason}.\n")  # The page's sentence.

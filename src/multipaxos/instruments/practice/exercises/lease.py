@@ -224,7 +224,6 @@ HINT = "Whatever the clocks and the network do, the master must stop before the 
 # The long intervals keep periodic catch-up ("sync") and retransmissions out of the scenarios.
 ELECTION_SETTINGS = """
 set lease_seconds 10
-set clock_rate_error 0.01
 set renewal_head_start_seconds 1
 set election_seconds_max 0.01
 set sync_seconds 1000

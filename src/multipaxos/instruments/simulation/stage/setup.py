@@ -30,6 +30,16 @@ or on which servers have answered the master. A script needs predictable message
 each message that it delivers.
 """
 
+SCRIPT_DEFAULTS: dict[str, Any] = {
+    # A server with an empty disk normally listens for an existing cluster before it creates one.
+    # Here the script itself decides which servers reach each other.
+    "founding_grace_seconds": 0.0,
+    # The scenarios teach leases, with round numbers. Saved scripts rely on both of these.
+    "lease_reads": True,
+    "clock_rate_error": 0.01,
+}
+"""The settings in which a scripted cluster differs from the service's defaults."""
+
 
 @dataclass(slots=True, kw_only=True)
 class Setup:
@@ -76,13 +86,7 @@ class Setup:
             founders=self.servers,
             seed=self.seed,
             replica_class=self._replica_class(),
-            # A server with an empty disk normally listens for an existing cluster for a while
-            # before it creates one. Switch that wait off by default: the script itself decides
-            # which servers reach each other before the cluster is created.
-            # The scenarios teach leases, so their masters read by the lease unless told otherwise.
-            settings=Settings(
-                **{"founding_grace_seconds": 0.0, "lease_reads": True, **self.settings}
-            ),
+            settings=self._settings(),
             founded=self.founded,
             machine=find_machine(self.state) if self.state else None,
             manual=self.manual,
@@ -120,4 +124,7 @@ class Setup:
         return with_quorums(composed, promise_size=promise_size, accept_size=accept_size)
 
     def _plan(self, template: RunPlan) -> RunPlan:
-        return replace(template, seed=self.seed, settings=Settings(**self.settings))
+        return replace(template, seed=self.seed, settings=self._settings())
+
+    def _settings(self) -> Settings:
+        return Settings(**{**SCRIPT_DEFAULTS, **self.settings})

@@ -206,8 +206,8 @@ def why_answered_sent(context: EventContext) -> RuleExplanation:
     sender, receiver = context.sender_and_receiver
     return "local-read", (
         f"{sender} is master. A quorum's vouches or its lease have ruled out a rival, and no link "
-        f"in flight changes the value: so the result, as of link {message['link']}, is the newest there was. {receiver} "
-        "hands it to its client."
+        f"in flight changes the value: so the result, as of link {message['link']}, is the newest "
+        f"there was. {receiver} hands it to its client."
     )
 
 
