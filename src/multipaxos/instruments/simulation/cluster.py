@@ -247,6 +247,7 @@ class SimulatedCluster(Processes):
             replica = server.replica
             if replica.chain_id == chain.name:
                 branch = BranchPoint(predecessor=chain, instance=replica.instance, at=self.time.now)
+                self._correct_time_of_day(uid)
                 replica.go_on_alone()
                 self.chains.expect_recovery(
                     replica.chain_id, replica.instance, replica.snapshot, branch
@@ -263,6 +264,7 @@ class SimulatedCluster(Processes):
         runs beside the original, and only the disk of *uid* must be empty.
         """
         snapshot = state.snapshot
+        self._correct_time_of_day(uid)
         first_link = first_link_after(state.instance, self.servers[uid].clock.wall_microseconds())
         assert snapshot.charter is not None, "a backup holds the chain's rules"
         replicated_settings = snapshot.charter.rules
@@ -282,6 +284,10 @@ class SimulatedCluster(Processes):
             self.chains.expect_restore(backup, branch=None)
         else:
             self.chains.expect_restore(backup, branch)
+
+    def _correct_time_of_day(self, uid: PeerID) -> None:
+        """Do what the manual asks for before a new chain takes its link numbers from the clock."""
+        self.jump_clock(uid, -self.servers[uid].clock.wall_error_seconds)
 
     # -- the network -------------------------------------------------------------------------------
 
