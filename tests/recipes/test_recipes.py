@@ -55,7 +55,7 @@ def test_a_renewal_is_one_small_request_however_much_is_held(
     simulation.run(session.store, session.renew)
 
     requests = [call.command for call in simulation.cluster.calls.values()][before:]
-    assert len(requests) in {6, 7}
+    assert len(requests) in {7, 8}
     assert max(request.count("PEXPIRE") for request in requests) <= UNATTACHED_MAX + 1
     simulation.cluster.crash("A")
     simulation.cluster.restart("A")

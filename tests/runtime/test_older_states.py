@@ -195,6 +195,7 @@ def test_the_backup_of_each_release_is_restored(tmp_path: Path, release: str) ->
     directory = tmp_path / "state"
     directory.mkdir(mode=0o700)
     (tmp_path / "old.backup").rename(directory / "A.backup")
+    (directory / "A.keep-expired").touch()  # The sample's age would count against its TTL.
 
     with start_old_cluster(directory, is_held=True) as cluster:
         assert "MULTIPAXOS" not in cluster.applied_commands()

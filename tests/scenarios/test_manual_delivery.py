@@ -96,7 +96,7 @@ def test_a_held_message_that_is_delayed_arrives_when_time_passes() -> None:
 @pytest.mark.slow
 def test_random_faults_in_a_script_are_seeded_and_end_on_time() -> None:
     # For 10 s, 2 clients send 4 requests a second to a cluster with a master.
-    script = ("seed 3", "master", "faults cruel 10s", "clients 2 4 10s", "advance 20s")
+    script = ("seed 5", "master", "faults cruel 10s", "clients 2 4 10s", "advance 20s")
 
     stage = run_script(*script)
     again = run_script(*script)

@@ -84,12 +84,17 @@ def test_a_textbook_peer_gets_full_acceptances(
 @pytest.mark.no_coverage
 @pytest.mark.parametrize("textbook_uids", ["C", "BC", "A", "AB"])
 def test_textbook_and_optimized_servers_work_together(textbook_uids: str) -> None:
+    settings = Settings(clock_rate_error=0.01)  # The writes then fall between two renewals.
     replica_specs = {
-        uid: ReplicaSpec(TEXTBOOK_MASTER if uid == "A" else TEXTBOOK_REPLICA, Settings())
+        uid: ReplicaSpec(TEXTBOOK_MASTER if uid == "A" else TEXTBOOK_REPLICA, settings)
         for uid in textbook_uids
     }
     cluster = SimulatedCluster(
-        replica_class=OPTIMIZED_REPLICA, equipment=replica_specs, founded=True, seed=4
+        replica_class=OPTIMIZED_REPLICA,
+        equipment=replica_specs,
+        settings=settings,
+        founded=True,
+        seed=4,
     )
     cluster.start()
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=5.0)

@@ -32,6 +32,7 @@ FIRST_SEED_BY_BUG = {
     "own-value": 4,
     "patient-by-the-clock": 5,
     "pop-for-nobody": 4,
+    "pop-from-own-state": 1,
     "read-behind-the-time": 28,
     "renewal-granted-again": 5,
     "resume-skips-link": 4,
