@@ -155,7 +155,7 @@ def test_servers_that_stop_in_turn_count_the_stop_with_any_two(
 
     for uid in started:
         cluster.start(uid)
-        cluster.run_for(2)
+        cluster.run_for(5)
 
     assert 0 <= lateness(cluster, started[0]) < 0.8
 
@@ -226,6 +226,21 @@ def test_a_new_master_that_has_caught_up_counts_on_from_a_peer() -> None:
 
     assert master_of(cluster) == follower
     assert is_on_time(cluster, follower)
+    assert mark_count(cluster) == 0
+
+
+def test_a_restarted_server_leaves_no_mark_in_a_busy_chain_without_a_master() -> None:
+    cluster = cluster_with_token(master=False, traced=False)
+    cluster.crash("C")
+    cluster.start("C")
+    cluster.run_for(1)
+
+    for number in range(60):
+        cluster.submit("AC"[number % 20 == 19], ("SET", "k", "v"))
+        cluster.run_for(0.002)
+    cluster.run_for(3)
+
+    assert not cluster.unanswered
     assert mark_count(cluster) == 0
 
 

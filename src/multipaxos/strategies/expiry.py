@@ -41,6 +41,8 @@ FIRST_IDLE_TICK_SECONDS = 1.0
 """The first interval after a start. It then doubles, so that time passes between crashes too."""
 REMOVAL_DELAY_SECONDS = 0.005
 """How long a removal waits, so that keys that expire together share a link."""
+UNMARKED_SECONDS_MAX = 0.05
+"""A server that saw the newest updates up to this late counts from then, as after a slow Accept."""
 REQUEST_PREFIX = "time-"
 """
 A WhereAreYou asks for sightings if its *birth* begins with this.
@@ -261,7 +263,8 @@ class Expiring(BaseReplicatedValue):
             self._last_updates_at = self._accepted_at if has_voted else self.now
         if not has_voted:
             self._record_sighting()
-            self._peer_sightings = {}
+        if not has_voted or self.master is None:
+            self._peer_sightings = {}  # Only an election is worth keeping older replies for.
 
     def _count_from(self, instant: float) -> None:
         """Count from the *instant* at which the newest updates were proposed."""
@@ -402,11 +405,19 @@ class Expiring(BaseReplicatedValue):
             for instance, times, age in message.sightings
         )
         self._peer_sightings[envelope.sender] = sightings
-        timed_at = self._estimator().first_seen_at(sightings[:1])
-        if message.is_timed and timed_at < inf:
-            self._count_from(min(self._last_updates_at, timed_at))
-            self._schedule_next_expiry()
+        if message.is_timed and sightings:
+            self._count_on_from(sightings[0])
         self.propose_next()
+
+    def _count_on_from(self, timed: Sighting) -> None:
+        """Count from a peer's *timed* sighting, or trust the own count if that agrees with it."""
+        proposed_at = self._estimator().first_seen_at([timed])
+        # In a busy chain, this server has learned further updates by the time that a reply arrives.
+        missed_seconds = (self.snapshot.time - max(timed.times, default=0)) / SECOND
+        lag_seconds = self._last_updates_at - (timed.at + missed_seconds)
+        if proposed_at < inf or (missed_seconds > 0 and lag_seconds < UNMARKED_SECONDS_MAX):
+            self._count_from(min(self._last_updates_at, proposed_at))
+            self._schedule_next_expiry()
 
     # -- removing keys -----------------------------------------------------------------------------
 
