@@ -74,7 +74,7 @@ class CountsVouchForLaterLink(LocalReads):
 @_vouch_bug("vouch-asked-too-early")
 class JoinsAnOpenRound(LocalReads):
     """
-    Adds a new read to a round that is already open.
+    Adds a new read to an open round.
 
     Mistake: one round can confirm many reads, so a further read seems free. But the peers may have
     replied long ago, and have elected another master since.
@@ -120,7 +120,7 @@ class NumbersItsRounds(LocalReads):
 @_vouch_bug("vouch-after-lost-disk")
 class CountsAnyIncarnation(LocalReads):
     """
-    Counts a vouch from a server that lost its disk.
+    Counts the vouch of a wiped server.
 
     Mistake: the name is a member's, and the server truly remembers no promise. But it may have
     given one before the loss.
