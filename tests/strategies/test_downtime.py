@@ -410,3 +410,18 @@ def test_a_sighting_has_the_early_votes_up_to_a_gap() -> None:
     sighting = sighting_of(replace(state, acceptor=acceptor, early_votes=early_votes), at=0.0)
 
     assert [time - state.snapshot.time for time in sighting.times] == [0, 0, 5]
+
+
+def test_a_peer_that_has_timed_only_older_updates_spares_no_estimate() -> None:
+    """C has stayed up, but has missed the last updates before A and B stopped."""
+    cluster = cluster_with_token(master=False, traced=False)
+    cluster.partition("AB", "C")
+    execute(cluster, "A", "SET k v")
+    for uid in "AB":
+        cluster.crash(uid)
+    cluster.run_for(100)
+    cluster.heal()
+    cluster.start("A")
+
+    assert 0 <= lateness(cluster, "A") < 2
+    assert mark_count(cluster) == 1
