@@ -465,6 +465,7 @@ class RedisRun:
             WALL_CLOCKS,
             environment.users or {},
             has_default_page_size=has_default_page_size(self._plan.seed),
+            highest_reading=self._cluster.highest_reading,
         )
 
     def check(self) -> None:

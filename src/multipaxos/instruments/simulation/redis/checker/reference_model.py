@@ -5,7 +5,7 @@ The call runs at a point of the history. The simulator's linearizability check c
 predictions with the replies that clients received.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -69,14 +69,16 @@ class ReferenceModel:
         users: Users,
         *,
         has_default_page_size: bool,
+        highest_reading: Callable[[float], float],
     ) -> None:
         """
         Use the same command configuration and *users* as the servers.
 
         *wall_clocks* are the Unix times, in milliseconds, that a server's clock may show.
         *has_default_page_size* is true if the servers store collections in tree nodes of the
-        default size.
+        default size. *highest_reading* bounds the servers' clocks at an instant.
         """
+        self.highest_reading = highest_reading
         self.command_config = command_config
         self._wall_clocks = wall_clocks
         self.unpredictable_commands: tuple[str, ...] = PUBLISH_COMMANDS
@@ -304,8 +306,8 @@ class _Execution:
         called = self.call.called
         returned = self.call.returned or called
         # The command cannot have seen a time later than the arrival of its reply, because the
-        # cluster's time (by which keys expire) is never ahead of the simulation's time.
-        latest = max(machine.time, round(returned.seconds * SECOND))
+        # cluster's time (by which keys expire) is never ahead of the fastest clock.
+        latest = max(machine.time, round(self.model.highest_reading(returned.seconds) * SECOND))
         if not any(arguments[0].startswith(b"EVAL") for arguments in self.call.requests):
             # A read of a stream's idle times goes through the log, and sees exactly the time
             # recorded there. The master answers other reads using its own clock, which may be ahead
