@@ -250,3 +250,28 @@ def test_the_last_release_opens_a_state_with_a_time_of_day_and_completes_a_quoru
         assert cluster.get("A") == cluster.get("B") == "before"
         assert "malformed" not in cluster.status("B")["refused_by_reason"]
         assert b'"seen at"' not in state.read_bytes()
+
+
+def test_reads_use_vouches_only_while_no_voter_runs_the_last_release(tmp_path: Path) -> None:
+    """The last release would drop a vouch as malformed, and the read in it would stall."""
+    cluster = LiveCluster(tmp_path, master=True)
+    old: dict[str, Any] = {"program": program_at_commit(LAST_RELEASE_COMMIT, tmp_path)}
+
+    def links_of_reads(uid: str) -> set[int]:
+        with cluster.client(uid) as client:
+            return {client.get(timeout_seconds=WAIT_SECONDS_MAX).link for _ in range(5)}
+
+    with closing(cluster):
+        cluster.start("A", "B", "C", options=["--quiet"])
+        for program in (old, {}):
+            for restarted in "AB":
+                cluster.kill(restarted)
+                cluster.start(restarted, options=["--quiet"], **program)
+                cluster.wait_until_serving(restarted)
+                for uid in "ABC":
+                    assert links_of_reads(uid)
+                for uid in "ABC":
+                    assert "malformed" not in cluster.status(uid)["refused_by_reason"]
+
+        # A read that takes a link is answered with a new link's number.
+        assert wait_until(lambda: len(links_of_reads("C")) == 1, seconds=WAIT_SECONDS_MAX)

@@ -385,7 +385,7 @@ expect chosen 1
         ),
         runs_by_chance(
             hint="Think of messages that are lost, and of servers that come back.",
-            patience_seconds=120,
+            patience_seconds=180,  # Six of the longest waits that a solution may choose.
         ),
     ),
 )
