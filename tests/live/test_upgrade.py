@@ -253,7 +253,7 @@ def test_the_last_release_opens_a_state_with_a_time_of_day_and_completes_a_quoru
 
 
 def test_reads_use_vouches_only_while_no_voter_runs_the_last_release(tmp_path: Path) -> None:
-    """The last release would drop a vouch as malformed, and the read in it would stall."""
+    """The last release has no strategy for a vouch, so the read in one would stall."""
     cluster = LiveCluster(tmp_path, master=True)
     old: dict[str, Any] = {"program": program_at_commit(LAST_RELEASE_COMMIT, tmp_path)}
 
@@ -271,7 +271,7 @@ def test_reads_use_vouches_only_while_no_voter_runs_the_last_release(tmp_path: P
                 for uid in "ABC":
                     assert links_of_reads(uid)
                 for uid in "ABC":
-                    assert "malformed" not in cluster.status(uid)["refused_by_reason"]
+                    assert "no strategy" not in cluster.status(uid)["refused_by_reason"]
 
         # A read that takes a link is answered with a new link's number.
         assert wait_until(lambda: len(links_of_reads("C")) == 1, seconds=WAIT_SECONDS_MAX)
