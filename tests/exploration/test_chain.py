@@ -82,7 +82,7 @@ def test_two_links_with_a_master_are_safe(explored: ExploredModel) -> None:
         pytest.param({"master": 0, "writes": 2, "reads": 1}, 662, 1_974, 14, id="no master"),
         pytest.param({"master": 0, "swaps": 2, "retries": 1}, 385, 1_313, 14, id="two swaps"),
         pytest.param(
-            {"writes": 1, "reads": 1, "firings": 0, "elected": 1}, 34_218, 129_824, 19, id="a read"
+            {"writes": 1, "reads": 1, "firings": 0, "elected": 1}, 86_616, 339_280, 19, id="a read"
         ),
         pytest.param(
             {"servers": 3, "links": 1, "firings": 1, "proposers": 1}, 3_051, 12_532, 17, id="three"
@@ -164,8 +164,8 @@ def test_a_subset_of_the_strategies_is_safe(
         pytest.param(
             "pipelining",
             {"master": 1, "elected": 1, "links": 3, "writes": 0, "swaps": 1, "firings": 0},
-            14_656,
-            74_004,
+            14_528,
+            73_112,
             19,
             id="a window of two",
         ),

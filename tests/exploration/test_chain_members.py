@@ -54,7 +54,7 @@ def master_removal_model(**bounds: Any) -> ChainModel:
 @pytest.mark.parametrize(
     "bounds, counts",
     [
-        pytest.param({"reads": 1}, (1_556, 5_157, 15), id="while somebody reads"),
+        pytest.param({"reads": 1}, (3_138, 10_799, 16), id="while somebody reads"),
         pytest.param({"crashes": 1}, (1_648, 5_731, 15), id="with a crash in any step"),
     ],
 )

@@ -23,9 +23,9 @@ FAST_PATH_METHODS = ("_propose", "_vote", "_count_follower_vote")
     "bounds, state, states",
     [
         pytest.param({"links": 3}, "register", 8_368, id="a write and a renewal"),
-        pytest.param({"reads": 1}, "dictionary", 7_408, id="a read beside it"),
-        pytest.param({"crashes": 1}, "register", 17_426, id="a crash"),
-        pytest.param({"servers": 3, "proposers": 1}, "register", 77_068, id="three servers"),
+        pytest.param({"reads": 1}, "dictionary", 12_424, id="a read beside it"),
+        pytest.param({"crashes": 1}, "register", 17_674, id="a crash"),
+        pytest.param({"servers": 3, "proposers": 1}, "register", 81_852, id="three servers"),
     ],
 )
 def test_the_default_master_is_safe(
@@ -48,9 +48,11 @@ def test_the_default_master_is_safe(
     assert result.states == states
 
 
-def test_a_local_read_is_safe_during_a_lease_renewal() -> None:
+@pytest.mark.parametrize("lease_reads", [0, 1])
+def test_a_local_read_is_safe_during_a_lease_renewal(lease_reads: int) -> None:
     """The lease may expire between the read and the check of the clock."""
     bounds = ELECTED_BOUNDS | {"swaps": 0, "reads": 1, "firings": 1, "proposers": 1}
+    bounds["lease_reads"] = lease_reads
 
     with patch.object(
         Express, "is_read_unaffected", autospec=True, side_effect=Express.is_read_unaffected

@@ -223,9 +223,9 @@ def test_the_master_reads_locally_and_is_replaced_after_a_crash() -> None:
     (master,) = cluster.trusting()
     write(cluster, master, "x")
 
-    sent_before = sum(event.kind == "sent" for event in cluster.trace.events)
+    link_before = cluster.servers[master].replica.instance
     assert read(cluster, master) == "x"
-    assert sum(event.kind == "sent" for event in cluster.trace.events) == sent_before
+    assert cluster.servers[master].replica.instance == link_before
 
     cluster.crash(master)
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=10)

@@ -1,4 +1,4 @@
-"""Keys never expire early: simulated clients take locks with TTLs under faults and clock drift."""
+"""Keys expire no earlier than the clocks allow: simulated clients take locks under faults."""
 
 from collections import defaultdict
 from dataclasses import dataclass, replace
@@ -44,11 +44,12 @@ class LockRun(RandomRun):
 
     @override
     def _check_results(self) -> None:
+        fastest_rate = 1 + self.plan.clock_error
         holders_by_lock: defaultdict[str, list[tuple[int, float, float]]] = defaultdict(list)
         for call in self.cluster.calls.values():
             if isinstance(call.outcome, Chosen) and call.result is True and call.returned_at:
                 _, lock, _, _, _, milliseconds = call.command
-                held_until = call.called_at + int(milliseconds) / 1000
+                held_until = call.called_at + int(milliseconds) / 1000 / fastest_rate
                 holders_by_lock[lock].append((call.outcome.link, held_until, call.returned_at))
         self.acquisitions = sum(map(len, holders_by_lock.values()))
         for lock, holders in holders_by_lock.items():

@@ -14,7 +14,8 @@ from tests.strategies.support import (
 )
 
 from composable_paxos import PeerID, Prepare, ProposalID
-from multipaxos.chain.effects import Timer
+from multipaxos.chain.effects import LocalRead, Timer
+from multipaxos.chain.links import Chosen, RequestID, Update
 from multipaxos.chain.messages import AskVouch
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names, with_quorums
@@ -351,3 +352,28 @@ def test_a_master_that_uses_no_vouches_still_answers_the_reads_in_one(
 
     assert (master, result_of(call), cluster.was_read_locally(call)) == ("A", "old", is_local)
     assert message_counts(cluster, since=since)["Vouch"] == 1
+
+
+def test_only_a_master_counts_as_elected_and_only_until_it_restarts() -> None:
+    spec = ReplicaSpec(compose(strategy_names(master=False)), Settings())
+    cluster, master = cluster_with_value(equipment={"C": spec})
+    assert [uid for uid in "ABC" if replica_of(cluster, uid).is_elected] == [master]
+
+    cluster.crash(master)
+    cluster.start(master)
+
+    assert not replica_of(cluster, master).is_elected
+
+
+def test_a_confirmed_result_is_not_sent_to_a_server_that_is_no_member() -> None:
+    cluster, master = cluster_with_value()
+    replica = replica_of(cluster, master)
+    update = Update(request_id=RequestID("client", 1), command=GET, since=replica.instance)
+    outcome = Chosen(link=replica.instance - 1, result="old")
+    member = other_uids(cluster, master)[0]
+
+    for origin in (member, "removed"):
+        read = LocalRead(update=update, origin=origin, outcome=outcome, lease=replica.lease)
+        replica.release_read(read)
+
+    assert [envelope.receiver for envelope in replica.take_outbox().send] == [member]
