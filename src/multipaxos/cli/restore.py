@@ -82,7 +82,7 @@ REPLACEMENT_MESSAGE = (
     "keeps_expired",
     is_flag=True,
     help="Give each key the time that it had left at the backup. Without this option, the "
-    "backup's age counts, by this host's clock.",
+    "backup's age counts, by the clock of the server that loads it.",
 )
 @click.option("--quiet", is_flag=True, help="Print nothing but errors.")
 @machine_option(
