@@ -158,7 +158,8 @@ async def joined_store(directory: Path, stack: AsyncExitStack, **settings: bool)
     for store in stores:
         await stack.enter_async_context(store)
     await stores[0].set("ready", "1")
-    master = (await stores[0].status())["master"]
+    while (master := (await stores[0].status())["master"]) is None:  # noqa: ASYNC110
+        await asyncio.sleep(0.1)
     addresses = {member.uid: member.client for member in await stores[0].members()}
     return stores[1] if addresses[master] == peers[0] else stores[0]
 

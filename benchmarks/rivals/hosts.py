@@ -6,7 +6,7 @@ from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
 from harness.latency import latency_between_hosts
-from harness.network import run, temporary_network
+from harness.network import SWITCH, run, temporary_network
 
 SUBNET = "198.51.100"
 BRIDGE_ADDRESS = f"{SUBNET}.254"
@@ -34,6 +34,8 @@ def bridged_hosts(count: int, *, round_trip_seconds: float = 0.0) -> Iterator[li
     addresses = {str(number): f"{SUBNET}.{number}" for number in range(1, count + 1)}
     with temporary_network() as network, ExitStack() as stack:
         network.become_switch(f"{BRIDGE_ADDRESS}/24")
+        # The bridge is in this process's network, which outlives the hosts.
+        stack.callback(network.ip, SWITCH, "link", "delete", SWITCH)
         for name, address in addresses.items():
             network.add(name, f"{address}/24")
         if round_trip_seconds:
