@@ -6,6 +6,7 @@ The older releases are unpacked from git.
 
 import atexit
 import shutil
+import socket
 import subprocess
 import tarfile
 import tempfile
@@ -175,6 +176,10 @@ def test_an_old_proxy_serves_its_clients_throughout_an_upgrade(tmp_path: Path) -
     rounds = list[int]()
     stop_requested = Event()
 
+    def is_listening() -> bool:
+        with socket.socket(socket.AF_UNIX) as probe:
+            return probe.connect_ex(path) == 0
+
     def wait_for_more() -> None:
         target_count = len(rounds) + 10
         assert wait_until(
@@ -189,7 +194,7 @@ def test_an_old_proxy_serves_its_clients_throughout_an_upgrade(tmp_path: Path) -
         threads = stack.enter_context(ThreadPoolExecutor())
         stack.callback(process.kill)
         stack.callback(stop_requested.set)
-        assert wait_until(Path(path).exists, seconds=WAIT_SECONDS_MAX)
+        assert wait_until(is_listening, seconds=WAIT_SECONDS_MAX)
         workload = threads.submit(run_proxy_workload, path, rounds, stop_requested)
         for uid in "ABC":
             wait_for_more()

@@ -101,6 +101,8 @@ class SimulatedDisk:
         """The outbox of the save in progress, or None if unknown."""
         self.recovered_outbox: Outbox | None = None
         """The outbox of an interrupted save whose data survived, and was loaded at a restart."""
+        self.outbox_event_began = 0.0
+        """The virtual time at which the event of either outbox began."""
         self._crash_is_due = False
         self._lock_holder: object | None = None
         """The storage that holds the lock on the file, if any."""

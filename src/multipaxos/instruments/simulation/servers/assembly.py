@@ -252,8 +252,8 @@ class ClusterAssembly(ABC):
 
     def _event_start_time(self, server: SimulatedServer) -> float:
         """Return the virtual time at which the current event of *server* began."""
-        if server.driver is None:
-            return self.time.now
+        if server.driver is None:  # A restart reports the save that the last process died in.
+            return server.disk.outbox_event_began
         return server.clock.to_virtual_time(server.event_began)
 
     def _on_chosen(self, chain: CheckedChain, chosen: ChosenLink) -> None:

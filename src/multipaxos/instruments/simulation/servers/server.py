@@ -174,6 +174,7 @@ class SimulatedServer:
         def take_and_record() -> Outbox:
             outbox = take_outbox()
             disk.in_flight_outbox = outbox if outbox.save is not None else None
+            disk.outbox_event_began = self.clock.to_virtual_time(driver.event_started_at)
             return outbox
 
         vars(driver.replica)["take_outbox"] = take_and_record
