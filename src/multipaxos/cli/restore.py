@@ -52,7 +52,7 @@ from multipaxos.runtime.storage.backup_file import (
 from multipaxos.runtime.storage.base import STATE_FILE_SUFFIXES
 from multipaxos.runtime.storage.file_system import REAL_FILES
 from multipaxos.system.calls import needed_call
-from multipaxos.system.clock import wall_milliseconds
+from multipaxos.system.clock import wall_microseconds
 
 STATUS_TIMEOUT_SECONDS = 2.0
 COPY_MESSAGE = "The new cluster is a copy: it leaves the original and its clients alone."
@@ -189,7 +189,7 @@ def _compatible_machine(header: BackupHeader, name: str | None) -> StateMachine 
 def _count_expired_keys(reader: BackupReader, machine: StateMachine | None) -> int:
     """Read the backup to its end, and return how many keys have expired since it was taken."""
     start = reader.header.time
-    end = start + backup_age(reader.header, 1000 * wall_milliseconds())
+    end = start + backup_age(reader.header, wall_microseconds())
     count = 0
     for entries in reader.entries():
         if machine is not None and machine.keeps_time:

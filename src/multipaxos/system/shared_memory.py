@@ -37,7 +37,7 @@ class _Mapping(mmap.mmap):
 
 def is_supported() -> bool:
     """Return whether this system tells if two processes share a clock, as Linux 5.6 does."""
-    return clock_name() == clock_name()
+    return clock_name() == clock_name()  # Elsewhere, each call returns a new random name.
 
 
 def create_words(pointer_file: Path, label: str, count: int) -> memoryview:

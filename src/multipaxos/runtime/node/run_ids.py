@@ -2,7 +2,7 @@
 Tells the peers that know vouches from those of release 0.14.0 and earlier, which would drop them.
 
 Those releases refuse any new field. But nearly every message has the random id of its sender's
-process, so a prefix of that *run id* marks a newer server. The mark follows an upgrade, and also
+process, so a prefix of that *run id* shows a newer server. The prefix follows an upgrade, and also
 the way back, with the first message of the new process.
 """
 

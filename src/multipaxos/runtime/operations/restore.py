@@ -24,7 +24,7 @@ from multipaxos.runtime.storage.backup_file import (
     Entry,
     open_backup,
 )
-from multipaxos.system.clock import wall_milliseconds
+from multipaxos.system.clock import wall_microseconds
 from multipaxos.system.memory import RESTORED_FRACTION, memory_limit_bytes
 
 REPLACE_SUFFIX = ".backup"
@@ -58,7 +58,7 @@ def load_backup_file(
         return None
     try:
         with open_backup(path) as reader:
-            now_microseconds = 1000 * wall_milliseconds()
+            now_microseconds = wall_microseconds()
             backup = load_backup(
                 reader,
                 machine,
