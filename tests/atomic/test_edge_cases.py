@@ -229,7 +229,7 @@ def test_an_asyncio_recipe_is_refused_within_a_function() -> None:
                         await atomic_incrementer(store)("n", partial(lambda call: call(), method))
                     refused.append(name)
 
-        assert {"put", "acquire", "campaign", "add", "hold"} <= {*refused}
+        assert {"take", "acquire", "campaign", "add", "hold"} <= {*refused}
         assert store.commits == []
 
     run_in_virtual_time(main())

@@ -181,8 +181,8 @@ def test_recipes_carry_on_after_a_restart(tmp_path: Path, monkeypatch: pytest.Mo
         ]
         for wait in waits:
             threading.Thread(target=lambda call=wait: seen.put(call()), daemon=True).start()
-        # Wait until each thread has created its recipe's wait queue, a key that ends in "#line".
-        while len(store.call("KEYS", "*#line")) < len(waits):
+        # Wait until the lock and the election have wait queues, whose keys end in "#line".
+        while len(store.call("KEYS", "*#line")) < 2:
             pass
 
         with monkeypatch.context() as patch:

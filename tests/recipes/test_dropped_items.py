@@ -31,10 +31,10 @@ def test_an_items_lease_expires_after_its_last_copy_is_dropped(
 
     simulation.run(program, take)
     simulation.wait(3)
-    assert len(simulation.call("KEYS", "jobs/worker/*")) == count
+    assert len(simulation.call("KEYS", "jobs/#lease/*")) == count
     assert pickle.loads(pickle.dumps(items.pop())).text == "work"  # noqa: S301
     items.pop()
     simulation.wait(3)
 
-    assert len(simulation.call("KEYS", "jobs/worker/*")) == count - 1
+    assert len(simulation.call("KEYS", "jobs/#lease/*")) == count - 1
     assert caplog.text.count("dropped without done()") == 1

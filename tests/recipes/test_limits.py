@@ -237,7 +237,7 @@ def test_a_reader_with_a_short_lease_does_not_end_that_of_another(
     assert simulation.now - started_at > 8
 
 
-def test_an_empty_queue_has_no_keys_and_its_numbers_still_grow(
+def test_an_empty_queue_has_no_keys_and_its_numbers_stay_unique(
     simulation: RecipeSimulation,
 ) -> None:
     program = simulation.program()
@@ -252,8 +252,9 @@ def test_an_empty_queue_has_no_keys_and_its_numbers_still_grow(
 
     for work in (use, use, partial(queue.take, timeout_seconds=0.5)):
         simulation.run(program, work)
+        simulation.wait(1.1)
         assert simulation.call("KEYS", "*") == ()
-    assert numbers == sorted(set(numbers))
+    assert len(set(numbers)) == 6
 
 
 def test_an_open_barrier_expires(simulation: RecipeSimulation) -> None:

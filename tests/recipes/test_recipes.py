@@ -1,4 +1,4 @@
-"""Tests of the recipes: sessions, elections, semaphores, queues and the like."""
+"""Tests of the recipes: sessions, elections, semaphores and the like."""
 
 from collections.abc import Callable
 from functools import partial
@@ -8,9 +8,7 @@ from typing import Any
 import pytest
 from tests.recipes.simulation import RecipeSimulation
 
-from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client import ClientError, CommandError
-from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 from multipaxos.recipes import (
     AsyncBarrier,
     AsyncConfiguration,
@@ -131,21 +129,6 @@ def test_a_member_can_rejoin_as_soon_as_it_detects_flushdb(simulation: RecipeSim
 
     assert simulation.cluster.run_until(lambda: bool(lost), limit_seconds=3)
     assert simulation.run(party.store, party.join)
-
-
-def test_a_worker_from_before_flushdb_does_not_finish_a_new_item(
-    simulation: RecipeSimulation,
-) -> None:
-    """The new item has the same number."""
-    queue = AsyncQueue(simulation.program(), key="q")
-    simulation.run(queue.store, partial(queue.put, "old"))
-    item = simulation.run(queue.store, queue.take)
-    simulation.call("FLUSHDB")
-    simulation.run(queue.store, partial(queue.put, "new"))
-
-    assert not simulation.run(queue.store, partial(queue.done, item))
-
-    assert simulation.run(queue.store, partial(queue.take, timeout_seconds=0)).text == "new"
 
 
 def test_a_session_reports_only_the_key_that_it_lost(simulation: RecipeSimulation) -> None:
@@ -340,120 +323,6 @@ def test_a_caller_passes_a_barrier_that_opened_between_its_polls(
         return [first, await barrier.wait(timeout_seconds=0.5)]
 
     assert simulation.run(program, poll) == [False, True]
-
-
-# -- queues ----------------------------------------------------------------------------------------
-
-
-def test_waiting_workers_get_new_items_promptly_and_in_order(simulation: RecipeSimulation) -> None:
-    producer, *workers = [AsyncQueue(simulation.program(), key="q") for _ in range(4)]
-    calls = []
-    for worker in workers:
-        calls.append(simulation.start(worker.store, worker.take))
-        simulation.wait(0.2)
-
-    for text in "abc":
-        simulation.run(producer.store, partial(producer.put, text))
-    simulation.wait(0.3)
-
-    assert [call.result.text for call in calls] == ["a", "b", "c"]
-
-
-@pytest.mark.slow
-def test_busy_workers_take_items_concurrently(simulation: RecipeSimulation) -> None:
-
-    def seconds_for(key: str, workers: int) -> float:
-        items = [argument for n in range(1, 61) for argument in (f"{key}/item/{n}", "work")]
-        simulation.call("MSET", f"{key}/last", "60", *items)
-        started_at = simulation.now
-        numbers = list[int]()
-
-        async def work(queue: AsyncQueue) -> None:
-            for _ in range(60 // workers):
-                item = await queue.take()
-                assert item is not None
-                numbers.append(item.number)
-                assert await queue.done(item)
-
-        queues = [AsyncQueue(simulation.program(), key=key) for _ in range(workers)]
-        for call in [simulation.start(queue.store, partial(work, queue)) for queue in queues]:
-            simulation.wait_for_result(call)
-        assert sorted(numbers) == list(range(1, 61))
-        return simulation.now - started_at
-
-    assert seconds_for("many", 10) < seconds_for("one", 1) / 3
-
-
-def test_a_dead_waiter_delays_only_the_item_that_was_due_to_it(
-    simulation: RecipeSimulation,
-) -> None:
-    dead, queue = [AsyncQueue(simulation.program(), key="q", lease_seconds=3) for _ in range(2)]
-    simulation.start(dead.store, dead.take)
-    simulation.wait(0.2)
-    dead.store.die()
-    for text in "ab":
-        simulation.run(queue.store, partial(queue.put, text))
-
-    assert simulation.run(queue.store, partial(queue.take, timeout_seconds=0)).text == "b"
-    assert simulation.run(queue.store, partial(queue.take, timeout_seconds=0)) is None
-    assert simulation.run(queue.store, partial(queue.take, timeout_seconds=4)).text == "a"
-
-
-def test_an_item_whose_text_was_lost_in_a_retry_is_taken_again(
-    simulation: RecipeSimulation, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The servers keep only small results for answering a retried request."""
-    program = simulation.program()
-    queue = AsyncQueue(program, key="q")
-    execute = program.execute
-    simulation.run(program, partial(queue.put, "long"))
-
-    async def execute_losing_result(*command: str, **options: float) -> Outcome:
-        outcome = await execute(*command, **options)
-        if isinstance(outcome, Chosen) and "INCR" in command:
-            monkeypatch.undo()
-            return Chosen(link=outcome.link, result=(True, RESULT_TOO_LARGE, 1))
-        return outcome
-
-    monkeypatch.setattr(program, "execute", execute_losing_result)
-
-    assert simulation.run(program, queue.take).text == "long"
-
-
-def test_the_item_of_a_dead_worker_goes_to_another(simulation: RecipeSimulation) -> None:
-    first, second = [AsyncQueue(simulation.program(), key="q", lease_seconds=n) for n in (2, 60)]
-    simulation.run(first.store, partial(first.put, "work"))
-    taken = simulation.run(first.store, first.take)
-    assert simulation.run(second.store, partial(second.take, timeout_seconds=5)) is None
-    first.store.die()
-
-    item = simulation.run(second.store, partial(second.take, timeout_seconds=2.5))
-
-    assert (item.number, item.text) == (taken.number, "work")
-    assert item.token > taken.token  # The fencing token.
-    assert simulation.run(second.store, second.length) == 1
-    assert simulation.run(second.store, partial(second.done, item))
-    assert simulation.run(second.store, second.length) == 0
-
-
-def test_a_long_run_of_finished_items_is_skipped_in_few_requests(
-    simulation: RecipeSimulation,
-) -> None:
-    simulation.call("MSET", "q/item/1", "slow", "q/item/3000", "next", "q/last", "3000")
-    program = simulation.program()
-    queue = AsyncQueue(program, key="q")
-    slow = simulation.run(program, queue.take)
-
-    with simulation.record_commands() as requests:
-        item = simulation.run(program, queue.take)
-
-    assert (item.text, len(requests) < 50) == ("next", True)
-    assert simulation.run(program, partial(queue.give_back, slow))
-    assert not simulation.run(program, partial(queue.done, slow))
-    assert simulation.run(program, partial(queue.done, simulation.run(program, queue.take)))
-    simulation.run(program, partial(queue.give_back, item))
-    assert simulation.run(program, queue.take).text == "next"
-    assert int(simulation.call("GET", "q/first")) > 2000
 
 
 # -- counters and settings -------------------------------------------------------------------------

@@ -23,7 +23,8 @@ from multipaxos.django.job_modules import (
 )
 from multipaxos.django.stores import store
 from multipaxos.joining.settings import is_isolated
-from multipaxos.recipes.schedule import Schedule, check_job
+from multipaxos.recipes import Schedule
+from multipaxos.recipes.base.worker import check_job
 from multipaxos.system.fork_safe_log import ForkSafeLogger, log
 from multipaxos.system.log_once import LogOnce
 
@@ -105,7 +106,7 @@ def schedule(*, key: str, **options: Any) -> Callable[[Job], Job]:
                 f"the job {key!r} must not be async: use async_to_sync in it"
             )
         try:
-            check_job(job, may_be_async=False)
+            check_job(job, "due", "token", may_be_async=False)
             recipe = _ReportingSchedule(store, key=key, **options)
         except (TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"the schedule {key!r} is invalid: {error}") from None

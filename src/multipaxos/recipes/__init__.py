@@ -9,7 +9,7 @@ Reading order:
 2. ``leasing.leases``: keys that expire unless their holder renews them.
 3. ``leasing.wait_queue``: waiting in order of arrival.
 4. ``base.ownership``: which thread or task owns a lease, and fencing tokens.
-5. ``lock``, and then the other recipes.
+5. ``lock``, and then the other recipes. ``base.worker`` runs the jobs of schedules and queues.
 
 Three modules are only optimizations: ``locking.lock_handoff`` for contended locks,
 ``leasing.session_leases`` for sessions with many keys, and ``execution.limiter`` for many
@@ -40,7 +40,8 @@ from multipaxos.recipes.lock import (
     ReadLock,
     WriteLock,
 )
-from multipaxos.recipes.queue import AsyncQueue, Item, Queue
+from multipaxos.recipes.queue import AsyncQueue, Queue
+from multipaxos.recipes.queueing.item import Item
 from multipaxos.recipes.schedule import AsyncSchedule, Schedule
 from multipaxos.recipes.session import AsyncSession, Session
 

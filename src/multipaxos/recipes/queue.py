@@ -1,5 +1,5 @@
 """
-A work queue: each item is processed at least once, by one worker at a time.
+A queue of jobs: each item is processed at least once, by one worker at a time.
 
 >>> letters = Queue(store, key="letters")
 >>> number = letters.put("to Ada")
@@ -7,268 +7,168 @@ A work queue: each item is processed at least once, by one worker at a time.
 >>> item.text, letters.length(), letters.done(item), letters.length()
 ('to Ada', 1, True, 0)
 
-Item n is in ``<key>/item/<n>`` until it is done, and its worker holds ``<key>/worker/<n>``.
-``<key>/last`` has the newest number, and all items below ``<key>/first`` are done. An empty
-queue has no keys, unless an older client library uses it, which keeps a counter for fencing tokens
-in ``<key>/token``.
-
-Idle workers join a wait queue, but need not reach its front: the third waiter takes the third free
-item. So workers claim items in parallel, without racing each other.
+:mod:`multipaxos.recipes.queueing` explains how it works.
 """
-# ruff: noqa: SLF001 - QueuedWorker calls private methods of its queue
 
-from contextlib import suppress
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
 from functools import partial
-from itertools import compress
-from typing import NamedTuple, Self
-from weakref import finalize
+from math import ceil, inf
+from typing import Any, Unpack
 
 from typing_extensions import override
 
-from multipaxos.client.transport.backend import blocking
-from multipaxos.errors import MultipaxosError
-from multipaxos.recipes.base.recipe import KeyedRecipe
-from multipaxos.recipes.execution.calls import RecipeCall, is_refusal
-from multipaxos.recipes.leasing.leases import HeldLease
-from multipaxos.recipes.leasing.wait_queue import Blocked, QueuedWaiter, queue_entry_key
+from multipaxos.client.atomic.attempt import Addition, current_attempt
+from multipaxos.client.calls import to_strings
+from multipaxos.client.codecs.typed import TypedCodec
+from multipaxos.client.transport.backend import blocking, run_blocking
+from multipaxos.machines.pipelines import expect_result
+from multipaxos.recipes.base.recipe import RecipeOptions, StoreOrSession
+from multipaxos.recipes.base.worker import WorkerRecipe, check_count, check_job
+from multipaxos.recipes.execution.calls import RecipeCall
+from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
+from multipaxos.recipes.queueing.claiming import Claim, Claimer
+from multipaxos.recipes.queueing.item import Item, ReferenceTracker
+from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
+from multipaxos.recipes.queueing.status import count_unfinished
+from multipaxos.recipes.queueing.worker import QueueWorker
 
-ITEMS_PER_MGET = 32
-"""The most items whose texts one request reads."""
-ITEMS_PER_EXISTS = 2048
-"""The most items whose existence one request checks."""
-CLAIM_WINDOW_ITEMS = 64
-"""How many items at the front a worker considers while others are ahead of it."""
-SKIPPED_MAX = 8
-"""A worker that has to skip this many finished items advances the head, ``<key>/first``."""
-
-
-class _ReferenceTracker:
-    """Marks *lease* as unreferenced once its item and all copies have been garbage collected."""
-
-    def __init__(self, lease: HeldLease) -> None:
-        # A finalizer may run in a thread that holds any lock, so it only sets a flag.
-        self._finalizer = finalize(self, setattr, lease, "is_unreferenced", True)  # noqa: FBT003
-        self._finalizer.atexit = False
-
-    @override
-    def __reduce__(self) -> tuple[type[None], tuple[()]]:
-        """Keep the claim forever, because nobody can tell how long a pickled copy is in use."""
-        self._finalizer.detach()
-        return type(None), ()
-
-    def __deepcopy__(self, _: object) -> Self:
-        return self
+RETRY_FACTOR = 3
+"""Each pause between attempts is this many times as long as the one before."""
+RETRY_SECONDS_MAX = 24 * 3600
+"""The pauses stop growing at this length."""
+DELAY_SECONDS_MAX = 10**10
+"""About 300 years."""
+NUMBER_LIMIT = 2**63
+"""An item's number is random. It is below this, so that it fits a column of SQL."""
 
 
-@dataclass(frozen=True, slots=True)
-class Item:
-    """
-    An item that this worker has taken: its *number* in the queue, and its *text*.
+class BaseQueue(WorkerRecipe[QueueWorker]):
+    """Keeps items in order until a worker has finished them."""
 
-    The *token* is higher than any earlier worker's on this item. Anything that the work changes
-    should refuse a token lower than one it has seen, because a paused worker does not know that
-    another has taken over. *hold* is this worker's lease on the item. The lease expires once
-    nothing refers to the item or to a copy of it.
-    """
+    _noun = "queue"
 
-    number: int
-    text: str
-    token: int
-    hold: HeldLease = field(repr=False)
-    _use: _ReferenceTracker | None = field(default=None, repr=False, compare=False)
-
-
-class QueueBounds(NamedTuple):
-    """The keys ``first``, ``last`` and ``token`` of a queue, as of *link*."""
-
-    link: int
-    first: str | None
-    last: str | None
-    token: str | None
-
-    @property
-    def numbers(self) -> range:
-        """The numbers of all items that may not be done."""
-        return range(int(self.first or 1), int(self.last or 0) + 1)
-
-    @property
-    def is_legacy(self) -> bool:
-        """Whether an older client library has created the queue, or worked on it."""
-        return self.first is None or self.token is not None
-
-
-class BaseQueue(KeyedRecipe):
-    """Keeps items in order until a worker says that they are done."""
-
-    shares_leases = True  # Queues with equal options renew their leases in one request.
-
-    async def _read_bounds(self, call: RecipeCall) -> QueueBounds:
-        keys = (f"{self.key}/{name}" for name in ("first", "last", "token"))
-        link, values = await call.execute("MGET", *keys)
-        return QueueBounds(link, *values)
-
-    async def _delete_if_empty(self, bounds: QueueBounds, call: RecipeCall) -> None:
-        """Delete the keys of the queue if it is empty."""
-        if bounds.last is None or bounds.is_legacy or len(bounds.numbers) > ITEMS_PER_EXISTS:
-            return
-        items = list(map(self._item_key, bounds.numbers))
-        if items:
-            _, newest_exists = await call.execute("EXISTS", items[-1])
-            if newest_exists:
-                return
-        bound_values = {f"{self.key}/first": bounds.first, f"{self.key}/last": bounds.last}
-        await call.transact(bound_values | dict.fromkeys(items), ("DEL", *bound_values))
-
-    async def _attempt(self, call: RecipeCall, queue_entry: HeldLease | None) -> Item | Blocked:
-        """
-        Try to claim an item. *queue_entry* is this worker's entry in the wait queue, if any.
-
-        Blocked lists the values that must change before a retry. Without any, retry at once.
-        """
-        bounds = await self._read_bounds(call)
-        workers = await self._scan_claims(bounds.numbers, call)
-        unclaimed = [number for number, worker in workers.items() if worker is None]
-        if unclaimed:
-            return await self._claim_and_advance_head(
-                bounds, min(workers), unclaimed[0], queue_entry, call
-            )
-        if not workers:
-            await self._delete_if_empty(bounds, call)
-        observed_values = {self._worker_key(number): worker for number, worker in workers.items()}
-        return Blocked(bounds.link, {f"{self.key}/last": bounds.last, **observed_values})
-
-    async def _claim_behind_predecessors(
-        self, predecessors: list[str], queue_entry: HeldLease | None, call: RecipeCall
-    ) -> Item | Blocked | None:
-        """Leave a free item to each of the *predecessors*, and claim the next item, if any."""
-        bounds = await self._read_bounds(call)
-        numbers = bounds.numbers[:CLAIM_WINDOW_ITEMS]
-        if len(numbers) <= len(predecessors):
-            return None
-        # One transaction, because a waiter claims an item and leaves the wait queue atomically.
-        _, (waiter_count, workers, *exists_flags) = await call.transact(
-            {},
-            ("EXISTS", *(queue_entry_key(self.key, name) for name in predecessors)),
-            ("MGET", *map(self._worker_key, numbers)),
-            *(("EXISTS", self._item_key(number)) for number in numbers),
-        )
-        items = dict(compress(zip(numbers, workers, strict=True), exists_flags))
-        unclaimed = [number for number, worker in items.items() if worker is None]
-        if len(unclaimed) <= waiter_count:
-            return None
-        return await self._claim_and_advance_head(
-            bounds, min(items), unclaimed[waiter_count], queue_entry, call
-        )
-
-    async def _claim_and_advance_head(
+    def __init__(
         self,
-        bounds: QueueBounds,
-        oldest: int,
-        number: int,
-        queue_entry: HeldLease | None,
-        call: RecipeCall,
-    ) -> Item | Blocked:
-        """Claim the item *number*; advance the head to the *oldest* unfinished item if it lags."""
-        item = await self._claim(bounds, number, queue_entry, call)
-        first = bounds.first
-        finished = range(bounds.numbers.start, oldest)
-        if isinstance(item, Item) and (first is None or len(finished) >= SKIPPED_MAX):
-            try:
-                await self._advance_head(finished[:ITEMS_PER_EXISTS], first, item, call)
-            except BaseException:
-                self.leases.release_in_background(item.hold)
-                raise
-        return item
-
-    async def _scan_claims(self, numbers: range, call: RecipeCall) -> dict[int, str | None]:
-        """Map item numbers to their workers' lease values, until a free item (None) is found."""
-        workers: dict[int, str | None] = {}
-        size = 2
-        while numbers and None not in workers.values():
-            batch = numbers[:size]
-            keys = list(map(self._item_key, batch))
-            if size <= ITEMS_PER_MGET:
-                keys += map(self._worker_key, batch)
-                _, values = await call.execute("MGET", *keys)
-                rows = zip(batch, values, values[len(batch) :], strict=False)
-                workers |= {number: worker for number, text, worker in rows if text is not None}
-            elif (await call.execute("EXISTS", *keys)).result:
-                size //= 2  # Large batches only serve to skip finished items.
-                continue
-            numbers = numbers[size:]
-            size = min(2 * size, ITEMS_PER_EXISTS)
-        return workers
-
-    async def _claim(
-        self, bounds: QueueBounds, number: int, queue_entry: HeldLease | None, call: RecipeCall
-    ) -> Item | Blocked:
-        key = self._worker_key(number)
-        item_key = self._item_key(number)
-        leases = self.leases
-        # A session, as in ZooKeeper, keeps all of its leases alive itself.
-        lease = leases.new_lease(key, auto_renews=self.session is None, on_lost=self.on_lost)
-        take = partial(leases.acquire, lease, {key: None}, ("GET", item_key), call=call)
-        token_commands = [("INCR", f"{self.key}/token")] if bounds.is_legacy else []
-        try:
-            reply = await take(*token_commands, queue_entry=queue_entry)
-        except MultipaxosError as error:
-            if not is_refusal(error):
-                raise
-            # The store is full, and only finishing items frees space. Our command CLAIM works even
-            # then: it sets the worker's key if that is missing and the item exists.
-            try:
-                reply = await take(set_command=("CLAIM", key, item_key, lease.value, leases.ttl_ms))
-            except MultipaxosError as claim_error:
-                if is_refusal(claim_error):
-                    raise error from None
-                raise claim_error from None
-            if reply is not None and queue_entry is not None:
-                leases.release_in_background(queue_entry)
-        if reply is None:
-            return Blocked()
-        text, *legacy_tokens = reply.result
-        if text is None:
-            leases.release_in_background(lease)  # Another worker finished the item after our read.
-            return Blocked()
-        token = max([reply.link, *legacy_tokens])
-        return Item(number, text, token, lease, _ReferenceTracker(lease))
-
-    async def _advance_head(
-        self, finished: range, first: str | None, item: Item, call: RecipeCall
+        store: StoreOrSession,
+        *,
+        key: str,
+        type: object = None,  # noqa: A002 - as in ReplicatedDict
+        attempts: int = 10,
+        retry_seconds: float = 10.0,
+        **options: Unpack[RecipeOptions],
     ) -> None:
-        # The claim on a later item proves that these numbers are in use, even if the cluster was
-        # restored from a backup.
-        watched = {f"{self.key}/first": first, item.hold.key: item.hold.value}
-        watched |= dict.fromkeys(map(self._item_key, finished))
-        set_head = ("SET", f"{self.key}/first", str(finished.stop))
-        with suppress(MultipaxosError):  # The next worker tries again.
-            await call.transact(watched, set_head)
+        """
+        Describe the queue, and send nothing yet.
 
-    def _item_key(self, number: int) -> str:
-        return f"{self.key}/item/{number}"
+        The items are strings, or objects of *type*, which are stored as JSON as in a dict.
 
-    def _worker_key(self, number: int) -> str:
-        return f"{self.key}/worker/{number}"
+        Under ``start``, a job that raises gets *attempts* attempts in all. The first pause lasts
+        *retry_seconds*, and each further pause three times as long, up to a day.
+        """
+        super().__init__(store, key=key, **options)
+        check_count("attempts", attempts)
+        if not 0 <= retry_seconds <= DELAY_SECONDS_MAX:
+            raise ValueError(f"retry_seconds must be 0 or more, and finite, not {retry_seconds!r}")
+        self.layout = QueueLayout(self.key)
+        self._codec = None if type is None else TypedCodec(type)
+        self._attempts_max = attempts
+        self._retry_seconds = retry_seconds
 
+    # -- putting -----------------------------------------------------------------------------------
 
-class QueuedWorker(QueuedWaiter[Item]):
-    """A worker that waits for an item of *queue*."""
+    def _new_item(self, value: Any, delay_seconds: float | timedelta) -> tuple[int, Addition]:
+        """Return the number of a new item, and the commands that add it."""
+        if isinstance(delay_seconds, timedelta):
+            delay_seconds = delay_seconds.total_seconds()
+        if not -inf < delay_seconds <= DELAY_SECONDS_MAX:
+            raise ValueError(f"delay_seconds must be under 300 years, not {delay_seconds!r}")
+        is_delayed = delay_seconds > 0
+        due_ms = ceil(1000 * (self.runner.time_of_day() + max(0, delay_seconds)))
+        number = int(self.runner.new_id(), 16) % NUMBER_LIMIT
+        record = Record(number, due_ms, 0, 0, self._encode(value))
+        commands = self.layout.add(record, is_delayed=is_delayed)
+        return number, Addition(commands, self.layout.type_check(is_delayed=is_delayed))
 
-    _allows_parallel_attempts = True
+    def _encode(self, value: Any) -> str:
+        if self._codec is not None:
+            return self._codec.encode(self.key, value)
+        (text,) = to_strings([value])
+        if not isinstance(text, str):
+            raise TypeError(
+                f"the items of this queue are strings. To put a {type(value).__name__}, give the "
+                "queue a type, as in Queue(store, key=..., type=dict)"
+            )
+        return text
 
-    def __init__(self, queue: BaseQueue, call: RecipeCall) -> None:
-        super().__init__(queue.leases, queue.key, queue._attempt, call)
-        self._queue = queue
+    async def _add_now(self, number: int, addition: Addition) -> int:
+        has_right_type = expect_result(addition.type_check, ())
+        with self._new_call() as call:
+            # An unknown outcome is left to the caller: a retry could add the item twice.
+            reply = await call.transact({}, *addition.commands, conditions=[has_right_type])
+        if reply.result is None:
+            raise addition.wrong_type_error()
+        return number
+
+    # -- taking ------------------------------------------------------------------------------------
+
+    async def _wait_for_claim(self, call: RecipeCall) -> Claim | None:
+        # A session, as in ZooKeeper, keeps all of its leases alive itself.
+        auto_renews = self.session is None
+        claimer = Claimer(self.layout, self.leases, auto_renews=auto_renews, on_lost=self.on_lost)
+        result = await claimer.try_to_claim(1, call)
+        if isinstance(result, Claim):
+            return result
+        if result.observed_values and call.deadline.has_passed:
+            return None
+        # One caller of a store watches an empty queue, so that a new item does not wake them all.
+        runner = self.runner
+        limiter = runner.shared_object(self.layout, lambda: ConcurrencyLimiter(1, runner.new_event))
+        permit = limiter.request_permit()
+        try:
+            if result.observed_values and not permit.is_set():
+                await call.wait(permit, call.deadline.seconds_left)
+            return await claimer.wait_for_claim(lambda: 1, call)
+        finally:
+            limiter.release_permit(permit)
+
+    def make_item(self, record: Record, claim: Claim) -> Item:
+        """Return the item for *record*, which *claim* holds."""
+        value, misfit = record.text, ""
+        if self._codec is not None:
+            try:
+                value = self._codec.decode_and_track(f"{self.key}/{record.number}", record.text)
+            except Exception as error:  # noqa: BLE001 - the type's validators may raise anything
+                misfit = str(error) or repr(error)
+        lease = claim.lease
+        attempt = record.failures + 1
+        return Item(record.number, record.text, lease.token, lease, attempt, value, misfit)
+
+    # -- running jobs ------------------------------------------------------------------------------
+
+    def _start(self, job: Callable[[Item], object], concurrency: int) -> None:
+        check_job(job, "item", may_be_async=self.is_async)
+        check_count("concurrency", concurrency)
+        self._start_worker(QueueWorker(job, self.runner, queue=self, concurrency=concurrency))
 
     @override
-    async def _attempt_behind_predecessors(self, link: int) -> Item | Blocked:
-        result = await self._queue._claim_behind_predecessors(
-            self._predecessors, self._queue_entry, self._call
-        )
-        if isinstance(result, Item):
-            self._queue_entry = None
-        return result or self._blocked_by_predecessor(link)
+    async def _work_or_wait(self, worker: QueueWorker) -> None:
+        await worker.claim_and_start_jobs()
+
+    @override
+    async def _wind_down(self, worker: QueueWorker) -> None:
+        await worker.wind_down()
+
+    def retry_seconds_after(self, item: Item, error: BaseException) -> float | None:  # noqa: ARG002 - for subclasses
+        """Return the pause after the job for *item* has raised; None if the item has failed."""
+        if item.attempt >= self._attempts_max:
+            return None
+        growth: int = RETRY_FACTOR ** min(item.attempt - 1, 100)
+        return max(self._retry_seconds, min(self._retry_seconds * growth, RETRY_SECONDS_MAX))
+
+    def report_failure(self, item: Item, error: BaseException) -> None:
+        """Report that *item* is about to be kept as failed. Only subclasses do so."""
 
 
 class AsyncQueue(BaseQueue):
@@ -276,35 +176,32 @@ class AsyncQueue(BaseQueue):
 
     is_async = True
 
-    async def put(self, text: str) -> int:
-        """
-        Append an item and return its number.
+    def put(self, text: Any, *, delay_seconds: float | timedelta = 0) -> Any:
+        """Add an item like :meth:`Queue.put`. Await the call, except in an atomic function."""
+        number, addition = self._new_item(text, delay_seconds)
+        if attempt := current_attempt(self.store):
+            attempt.add(addition)
+            return number
+        return self._add_now(number, addition)
 
-        The numbers are not always consecutive: they jump ahead after the queue has been empty.
-        If this raises UnknownOutcomeError, the item may or may not be in the queue.
+    def start(self, job: Callable[[Item], object], concurrency: int = 1) -> None:
         """
-        last_key = f"{self.key}/last"
-        with self._new_call() as call:
-            while True:
-                link, last = await call.execute("GET", last_key)
-                # Each item takes a link, so numbers keep growing after the queue was empty.
-                number = int(last or link) + 1
-                commands = [("SET", self._item_key(number), text), ("SET", last_key, str(number))]
-                if not last:
-                    commands.append(("SET", f"{self.key}/first", str(number)))
-                # An unknown outcome is left to the caller: a retry could add the item twice.
-                reply = await call.transact({last_key: last}, *commands)
-                if reply.result is not None:
-                    return number
+        Start like :meth:`Queue.start`, in the running event loop.
+
+        A coroutine function runs as a task. A plain function runs in a thread, so it may block.
+        """
+        self._start(job, concurrency)
+
+    async def stop(self) -> None:
+        """Take no more items in this process, and wait for the jobs that are running here."""
+        await self._stop_worker()
 
     async def take(self, *, timeout_seconds: float | None = None) -> Item | None:
-        """
-        Wait up to *timeout_seconds* for the oldest unclaimed item; return it, or None.
-
-        Workers that have been waiting longer get their items first.
-        """
+        """Wait up to *timeout_seconds* for the oldest item that is due; return it, or None."""
         with self._outage_tolerant_call(timeout_seconds) as call:
-            return await QueuedWorker(self, call).wait()
+            if claim := await call.retry_on_outage(partial(self._wait_for_claim, call)):
+                item = self.make_item(parse_record(claim.stored_records[0]), claim)
+                return replace(item, _use=ReferenceTracker(claim.lease))
         return None
 
     async def done(self, item: Item) -> bool:
@@ -313,44 +210,71 @@ class AsyncQueue(BaseQueue):
 
         If the claim was lost, another worker may process the item again.
 
-        In an outage this raises, and keeps trying in the background.
+        In an outage this raises, and keeps trying in the background. A job of ``start`` need not
+        call this: its item is done when the job returns.
         """
-        item.hold.release_commands = (
-            ("DEL", item.hold.key, self._item_key(item.number)),
-            ("CAS", f"{self.key}/first", str(item.number), str(item.number + 1)),
-        )
+        claim = self.layout.claim_of_lease(item.hold.key)
+        if item._is_for_job:  # noqa: SLF001 - part of the queue
+            return self.leases.is_held(item.hold)
+        item.hold.release_commands = self.layout.end_claim(claim)
         with self._new_call() as call:
-            was_held = await self.leases.release_now([item.hold], call)
-            with suppress(MultipaxosError):  # The next worker tries again.
-                await self._delete_if_empty(await self._read_bounds(call), call)
-        return was_held
+            return await self.leases.release_now([item.hold], call)
 
     async def give_back(self, item: Item) -> bool:
-        """Return *item* to the queue for another worker; return False if the claim was lost."""
+        """Return *item* to the front of the queue; return False if the claim was lost."""
+        layout = self.layout
+        claim = layout.claim_of_lease(item.hold.key)
+        if item._is_for_job:  # noqa: SLF001 - part of the queue
+            raise TypeError("a job cannot give its item back: raise, and it is tried again later")
+        if self.leases.is_held(item.hold):
+            now_ms = int(1000 * self.runner.time_of_day())
+            record = Record(item.number, now_ms, item.attempt, 0, item.text)
+            item.hold.release_commands = (
+                *layout.end_claim(claim),
+                ("LPUSH", layout.waiting, record.serialized),
+                layout.wake_workers(self.runner.new_id()),
+            )
         with self._new_call() as call:
             return await self.leases.release(item.hold, call=call)
 
     async def length(self) -> int:
-        """Return the number of items that are not done, including those being worked on."""
+        """Return the number of items that wait, are delayed or are being worked on."""
         with self._new_call() as call:
-            bounds = await self._read_bounds(call)
-            numbers = bounds.numbers
-            length = 0
-            for start in range(0, len(numbers), ITEMS_PER_EXISTS):
-                keys = map(self._item_key, numbers[start : start + ITEMS_PER_EXISTS])
-                _, count = await call.execute("EXISTS", *keys)
-                length += count
-        return length
+            return await count_unfinished(self.layout, call)
 
 
 class Queue(BaseQueue):
-    """Keeps items in order until they are done. If a worker dies, another one gets its item."""
+    """Keeps items in order until they are done. If a worker dies, another one gets its items."""
 
-    put = blocking(AsyncQueue.put)
+    stop = blocking(AsyncQueue.stop)
     take = blocking(AsyncQueue.take)
     done = blocking(AsyncQueue.done)
     give_back = blocking(AsyncQueue.give_back)
     length = blocking(AsyncQueue.length)
+
+    def put(self, text: Any, *, delay_seconds: float | timedelta = 0) -> int:
+        """
+        Append an item, and return its unique number. With a type, *text* is an object of that type.
+
+        No worker gets the item before its clock says that *delay_seconds* have passed.
+
+        In an atomic function, the item is committed together with the function's writes. If a call
+        outside raises UnknownOutcomeError, the item may or may not be in the queue.
+        """
+        number, addition = self._new_item(text, delay_seconds)
+        if attempt := current_attempt(self.store):
+            attempt.add(addition)
+            return number
+        return run_blocking(self._add_now(number, addition))
+
+    def start(self, job: Callable[[Item], object], concurrency: int = 1) -> None:
+        """
+        Return at once, and call ``job(item)`` for each item, in up to *concurrency* threads.
+
+        An item is done when its job returns, and is tried again later if the job raises. The worker
+        outlasts any outage, but not a fork. Raises RuntimeError if the queue has a job already.
+        """
+        self._start(job, concurrency)
 
     def __len__(self) -> int:
         return self.length()

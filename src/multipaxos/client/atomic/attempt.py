@@ -26,6 +26,8 @@ from multipaxos.client.codecs.unknown_fields import (
     check_no_element_loses_fields,
 )
 from multipaxos.client.codecs.untyped import Codec, DecodedValue
+from multipaxos.client.errors import CommandError
+from multipaxos.machines.state_machine import Command
 
 KEEP_TTL = "KEEPTTL"
 """In place of a time to live: the write leaves the key's expiry as it is."""
@@ -58,6 +60,23 @@ class BufferedWrite(NamedTuple):
     json_value: str | None
     ttl_ms: str | None = None
     """The key's time to live, or KEEP_TTL. With None, the write removes any expiry."""
+
+
+class Addition(NamedTuple):
+    """
+    The *commands* that add to a collection without reading it, as a queue's ``put`` does.
+
+    A transaction does not undo its other commands if one fails. So a commit requires that the read
+    *type_check* has an empty result, which it has unless the collection's key has another type.
+    """
+
+    commands: tuple[Command, ...]
+    type_check: Command
+
+    def wrong_type_error(self) -> CommandError:
+        """Return the error for a type check that has failed."""
+        key = self.type_check[1]
+        return CommandError(f"WRONGTYPE the key {key!r} belongs to a queue, but holds other data")
 
 
 class _CachedObject(NamedTuple):
@@ -96,8 +115,9 @@ class Attempt:
         """The TTLs to set; None removes a key's expiry."""
         self._read_keys: set[str] = set()
         """The keys whose stored values the function has read, and not deleted since."""
+        self.additions: list[Addition] = []
         self.write_count = 0
-        """How often the function has assigned, deleted or expired a key."""
+        """How often the function has assigned, deleted or expired a key, or made an addition."""
         self.origins = OriginTable()
         self._origin_by_key: dict[str, StoredOrigin] = {}
         """The latest known origin at each key. A newly built object at that key inherits it."""
@@ -183,6 +203,11 @@ class Attempt:
         self._begin_write()
         self._ttls_ms[key] = ttl_ms
 
+    def add(self, addition: Addition) -> None:
+        """Make *addition* a part of the commit."""
+        self._begin_write()
+        self.additions.append(addition)
+
     def _begin_write(self) -> None:
         if self._has_returned:
             raise TypeError("a validator or a serializer may read a dict, but not write to it")
@@ -215,7 +240,7 @@ class Attempt:
         for key in self._ttls_ms:
             if key not in json_by_key:
                 json_by_key[key] = self._stored_json(key)
-        if json_by_key and self.prefixes:
+        if (json_by_key or self.additions) and self.prefixes:
             raise TypeError(
                 f"an atomic function that writes cannot list or count {min(self.prefixes)!r}: "
                 "list the keys before the call, or keep the count in a key of its own"
@@ -330,7 +355,7 @@ class NonAtomicMethod(partial[Any]):
     def __call__(self, /, *arguments: Any, **options: Any) -> Any:
         if is_in_atomic_function():
             raise TypeError(
-                "an atomic function can use a store only through a ReplicatedDict: call the "
-                "store's methods and the recipes before or after it"
+                "an atomic function can use a store only through a ReplicatedDict or a queue's "
+                "put: call the store's methods and the recipes before or after it"
             )
         return super().__call__(*arguments, **options)

@@ -15,7 +15,13 @@ from io import IOBase
 from types import CoroutineType
 from typing import Any
 
-from multipaxos.client.atomic.attempt import CURRENT_ATTEMPT, Attempt, BufferedWrite, JsonByKey
+from multipaxos.client.atomic.attempt import (
+    CURRENT_ATTEMPT,
+    Addition,
+    Attempt,
+    BufferedWrite,
+    JsonByKey,
+)
 from multipaxos.client.atomic.inner_calls import INNER_CALLS, InnerCalls
 from multipaxos.client.codecs.introspection import SCALARS, reachable_objects
 from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
@@ -106,6 +112,8 @@ class AtomicCall:
     """The prefixes whose keys the function has listed."""
     writes: list[BufferedWrite] = field(default_factory=list)
     """What the last attempt would write."""
+    additions: list[Addition] = field(default_factory=list)
+    """What the last attempt would add to queues."""
     attempt_count: int = 0
     conflict_count: int = 0
     """How many attempts have failed because of other writers."""
@@ -141,6 +149,7 @@ class AtomicCall:
         """
         self.attempt_count += 1
         self.writes = []
+        self.additions = []
         self._error = None
         self._last_attempt = attempt
         try:
@@ -176,6 +185,12 @@ class AtomicCall:
         inner_calls.check()
         if attempt.has_all_reads:
             self.writes = attempt.writes()
+            self.additions = attempt.additions
+
+    @property
+    def is_writer(self) -> bool:
+        """Whether the last attempt has anything to commit."""
+        return bool(self.writes or self.additions)
 
     @property
     def keys_to_reserve(self) -> set[str]:

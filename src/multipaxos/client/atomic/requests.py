@@ -13,7 +13,13 @@ from contextlib import suppress
 from itertools import chain, groupby
 from typing import Any, TypeAlias
 
-from multipaxos.client.atomic.attempt import KEEP_TTL, BufferedWrite, JsonByKey, ReadSnapshot
+from multipaxos.client.atomic.attempt import (
+    KEEP_TTL,
+    Addition,
+    BufferedWrite,
+    JsonByKey,
+    ReadSnapshot,
+)
 from multipaxos.client.calls import to_ttl_ms
 from multipaxos.client.errors import CommandError, RefusedError, UnknownOutcomeError
 from multipaxos.client.multiplexing.coalescing import pack_batch
@@ -99,12 +105,13 @@ def commit_command(
     writes: Sequence[BufferedWrite],
     reservations: Collection[str],
     ignored: Collection[str] = (),
+    additions: Sequence[Addition] = (),
 ) -> Command:
     """
     Return a request that applies *writes* and ends our *reservations*, if *read_set* is unchanged.
 
     It also requires that nobody else has reserved a key that it replaces. *ignored* names the
-    invalid reservations.
+    invalid reservations. The *additions* follow the writes.
     """
     conditions = [
         _unchanged_condition(key, value) for key, value in read_set.items() if value is not None
@@ -122,9 +129,21 @@ def commit_command(
     else:
         # Several calls write one key, and watchers must see each of its values.
         commands = mark_stepwise([*map(_write_command, writes)])
+    type_checks = dict.fromkeys(addition.type_check for addition in additions)
+    conditions += [expect_result(type_check, ()) for type_check in type_checks]
+    commands += [command for addition in additions for command in addition.commands]
     if reservations:
         commands.append(("DEL", *sorted(reservations)))
     return pack_conditional_transaction(conditions, commands)
+
+
+async def check_types(send: Send, additions: Sequence[Addition]) -> None:
+    """Raise CommandError if a key of the *additions* has the wrong type."""
+    for addition in {addition.type_check: addition for addition in additions}.values():
+        try:
+            await send(addition.type_check)
+        except CommandError:
+            raise addition.wrong_type_error() from None
 
 
 def _write_command(write: BufferedWrite) -> Command:

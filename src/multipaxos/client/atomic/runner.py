@@ -209,9 +209,10 @@ class AtomicRunner(ABC):
         await self._handle_conflict(calls, send)
 
     async def _handle_conflict(self, calls: Sequence[AtomicCall], send: requests.Send) -> None:
-        """Back off after a conflict, and sometimes check that blocking reservations are valid."""
+        """Back off after a conflict, and sometimes look for a cause that would not go away."""
         if any(call.should_verify_reservations for call in calls):
             await self._find_invalid_reservations(calls, send)
+            await requests.check_types(send, [each for call in calls for each in call.additions])
         await self._back_off(calls, self._backoff_seconds(calls))
 
     def _backoff_seconds(self, calls: Sequence[AtomicCall]) -> float:
@@ -296,14 +297,14 @@ class AtomicRunner(ABC):
         batch = CommitBatch()
         written: JsonByKey = {}
         # Known writers go last, so that readers need not wait for their commit.
-        for call in sorted(calls, key=lambda call: bool(call.writes)):
+        for call in sorted(calls, key=lambda call: call.is_writer):
             attempt = Attempt(self.store, snapshot, written)
             call.run_attempt(attempt)
             if call.is_done or not attempt.has_all_reads:
                 continue
             read_set = {key: value for key, value in attempt.read_set.items() if key not in written}
             has_read_uncommitted = len(read_set) < len(attempt.read_set)
-            if call.writes or has_read_uncommitted:
+            if call.is_writer or has_read_uncommitted:
                 batch.calls.append(call)
                 batch.read_set |= read_set
                 batch.writes += call.writes
@@ -316,9 +317,12 @@ class AtomicRunner(ABC):
         self, batch: CommitBatch, reservations: set[str], send: requests.Send
     ) -> bool:
         """Commit the writes of *batch* and finish its calls; return False on a conflict."""
-        writers = [call for call in batch.calls if call.writes]
+        writers = [call for call in batch.calls if call.is_writer]
         ignored = {name for call in writers for name in call.invalid_reservations}
-        request = requests.commit_command(batch.read_set, batch.writes, reservations, ignored)
+        additions = [addition for call in writers for addition in call.additions]
+        request = requests.commit_command(
+            batch.read_set, batch.writes, reservations, ignored, additions
+        )
         for call in writers:
             call.is_committing = True
         try:

@@ -46,6 +46,10 @@ counter, because the new owner would use the position in the replicated log as i
 """
 LAST_RUN_SUFFIX = "#last"
 """The suffix of the key in which a scheduled job's last run is recorded by its lock's holder."""
+QUEUE_WAKE_SUFFIX = "/#wake"
+"""The suffix of the key that is set whenever an item of our library's queue is added or moved."""
+NEW_ITEM_PREFIX = "new "
+"""The value of that key begins like this if the item is new."""
 
 
 def wakeup_key(key: str, waiter: str) -> str:

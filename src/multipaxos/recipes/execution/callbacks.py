@@ -1,7 +1,7 @@
 """Calls the callbacks and jobs that a program gives to a recipe."""
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from inspect import isawaitable, iscoroutine
 from math import inf
@@ -9,6 +9,8 @@ from math import inf
 from multipaxos.client.user_functions import check_function, check_has_run
 from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner, log
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
+
+ERROR_CHARACTERS_MAX = 200
 
 
 @contextmanager
@@ -68,3 +70,12 @@ def require_awaitable(result: object) -> Awaitable[object]:
         return result
     check_has_run(result, role="the job")
     raise TypeError("the job has returned nothing to await: define it with async def")
+
+
+def summarize_error(error: BaseException) -> str:
+    """Return the type of *error* and the first line of its message, fit to be stored."""
+    summary = type(error).__name__
+    with suppress(Exception):  # The message may be empty, or its __str__ may fail.
+        summary += ": " + str(error).strip().splitlines()[0]
+    # JSON cannot hold the surrogates that stand for the bytes of a file name, for example.
+    return summary[:ERROR_CHARACTERS_MAX].encode(errors="backslashreplace").decode()

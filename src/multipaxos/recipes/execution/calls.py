@@ -11,9 +11,10 @@ import os
 import secrets
 import socket
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import starmap
 from math import inf, isnan
 from typing import Any, ClassVar, NamedTuple, Protocol, Self, TypeAlias, TypeVar, cast
 from weakref import WeakValueDictionary
@@ -27,12 +28,18 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
+from multipaxos.client.multiplexing.coalescing import pack_batch
 from multipaxos.client.sessions.request_state import RETRYABLE_CODES
 from multipaxos.client.transport.backend import run_blocking
 from multipaxos.client.watching import Change
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.pipelines import TRANSACTION, pack_transaction
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.pipelines import (
+    PIPELINE_COMMANDS_MAX,
+    TRANSACTION,
+    expect_value,
+    pack_conditional_transaction,
+)
+from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.patterns import escape_pattern
 from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter, EventLike
@@ -243,9 +250,31 @@ class RecipeCall:
             raise UnknownOutcomeError(RESULT_LOST)
         return Reply(outcome.link, result)
 
-    async def transact(self, watched: Mapping[str, str | None], *commands: Command) -> Reply:
-        """Run *commands* atomically if the *watched* keys match. Otherwise the result is None."""
-        reply = await self.execute(*pack_transaction(watched, commands))
+    async def read_all(self, *reads: Command) -> Reply:
+        """Return the results of *reads*. A few reads with short results see the same moment."""
+        replies = [
+            await self.execute(*cast("Command", pack_batch(reads[start:][:PIPELINE_COMMANDS_MAX])))
+            for start in range(0, len(reads), PIPELINE_COMMANDS_MAX)
+        ]
+        results = [result for reply in replies for result in reply.result]
+        for index, result in enumerate(results):
+            if isinstance(result, Failure):  # The batch has left the read out, or it has failed.
+                _, results[index] = await self.execute(*reads[index])
+        return Reply(replies[0].link, results)
+
+    async def transact(
+        self,
+        watched: Mapping[str, str | None],
+        *commands: Command,
+        conditions: Sequence[Command] = (),
+    ) -> Reply:
+        """
+        Run *commands* atomically if the *watched* keys match, and any further *conditions* hold.
+
+        Otherwise the result is None.
+        """
+        conditions = [*starmap(expect_value, watched.items()), *conditions]
+        reply = await self.execute(*pack_conditional_transaction(conditions, commands))
         if reply.result is not None:
             return reply
         self._conflict_count += 1

@@ -7,14 +7,12 @@ The record is stored as JSON, and later releases must still read it. Attempt 0 m
 first start.
 """
 
-from contextlib import suppress
 from typing import Literal, TypeAlias
 
 import msgspec
 
 LOCK_SUFFIX = "#running"
 """Added to the record's key to name the lock that a process holds while it runs the job."""
-ERROR_CHARACTERS_MAX = 200
 
 RunOutcome: TypeAlias = Literal["running", "done", "raised", "died"]
 
@@ -73,12 +71,3 @@ def parse_schedule_record(key: str, value: str) -> ScheduleRecord:
         return msgspec.json.decode(value, type=ScheduleRecord)
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         raise ValueError(f"{key!r} holds something other than a schedule's record") from None
-
-
-def summarize_error(error: BaseException) -> str:
-    """Return the type of *error* and the first line of its message, fit to be stored."""
-    summary = type(error).__name__
-    with suppress(Exception):  # The message may be empty, or its __str__ may fail.
-        summary += ": " + str(error).strip().splitlines()[0]
-    # JSON cannot hold the surrogates that stand for the bytes of a file name, for example.
-    return summary[:ERROR_CHARACTERS_MAX].encode(errors="backslashreplace").decode()

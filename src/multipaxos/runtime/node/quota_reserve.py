@@ -28,7 +28,11 @@ from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.machines.keyspace.database_selection import DatabaseSelection
 from multipaxos.machines.keyspace.databases import split_qualified_key
 from multipaxos.machines.keyspace.injected_arguments import inject_arguments, split_injected
-from multipaxos.machines.keyspace.lock_records import LAST_RUN_SUFFIX
+from multipaxos.machines.keyspace.lock_records import (
+    LAST_RUN_SUFFIX,
+    NEW_ITEM_PREFIX,
+    QUEUE_WAKE_SUFFIX,
+)
 from multipaxos.machines.keyspace.quota import MIB, SizedState
 from multipaxos.machines.pipelines import PIPELINE, PIPELINE_NAMES, map_commands, measure_if_large
 from multipaxos.machines.quota_reserve.job_queues import TaskStage
@@ -85,6 +89,8 @@ def reserve_fraction(
             return UNLIMITED_RESERVE
     if _records_scheduled_run(commands):
         return FULL_RESERVE  # The scheduled job may free space.
+    if (wake_value := _queue_wake_value(commands)) is not None:
+        return NO_RESERVE if wake_value.startswith(NEW_ITEM_PREFIX) else FULL_RESERVE
     stage = classify_task_stage(before.state, after, commands, keys)
     effect = classify_queue_effect(before.state, after, keys)
     if stage in (TaskStage.IN_FLIGHT, TaskStage.RESULT) or effect is QueueEffect.ADVANCES_TASK:
@@ -105,6 +111,15 @@ def _records_scheduled_run(commands: Sequence[Command]) -> bool:
         case [("SET", key, value, *_)] if key.endswith(LAST_RUN_SUFFIX):
             return value.startswith('{"due":') and len(value) <= SCHEDULE_RECORD_CHARACTERS_MAX
     return False
+
+
+def _queue_wake_value(commands: Sequence[Command]) -> str | None:
+    """Return how our library's queue has labelled *commands*, if they add or move its items."""
+    for command in reversed(commands[-2:]):  # An atomic function's commit may end with a DEL.
+        match command:
+            case ("SET", key, value, *_) if key.endswith(QUEUE_WAKE_SUFFIX):
+                return value
+    return None
 
 
 def annotate_with_reserve(

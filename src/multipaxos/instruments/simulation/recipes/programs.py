@@ -1,5 +1,6 @@
 """A simulated application, with its clock, tasks and client, that uses our asyncio recipes."""
 
+import json
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from dataclasses import dataclass
 from functools import partial
@@ -14,6 +15,7 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.client.watching import Change
 from multipaxos.front_end.requests.ids import RequestIDPool
 from multipaxos.instruments.simulation.recipes.change_feed import SimulatedChangeFeed
+from multipaxos.machines.pipelines import BATCH_SUBCOMMAND, pack_pipeline
 from multipaxos.recipes.execution.async_runner import AsyncRunner
 from multipaxos.recipes.execution.calls import JobFunction
 
@@ -233,6 +235,10 @@ class ClientProgram(AsyncRunner):
 
     async def execute(self, *command: str, timeout_seconds: float = inf) -> Outcome:
         """Send *command* and return its outcome. Like a real client, retry with the same id."""
+        if command[1:2] == (BATCH_SUBCOMMAND,):
+            # A batch is a JSON list of reads. These servers lack the Redis protocol layer, which
+            # packs such a list into one pipeline command.
+            command = pack_pipeline([*map(tuple, json.loads(command[2]))], reads=True)
         cluster = self.feed.cluster
         end = self.now() + min(timeout_seconds, self.timeout_seconds)
         await self.network_delay()

@@ -52,6 +52,7 @@ from multipaxos.machines.keyspace.quota import MIB, size_of
 from multipaxos.recipes.execution.calls import log
 from multipaxos.recipes.leasing.lock_record import parse_holder
 from multipaxos.recipes.locking.once_per_period import PERIOD_KEY_INFIX, STARTED_MARKER
+from multipaxos.recipes.queueing.layout import QueueLayout
 
 FAULT_PHASE_SECONDS = 25.0
 FAULT_FREE_SECONDS = 12.0
@@ -262,8 +263,11 @@ class RecipeRun(RandomRun):
     def _check_leftovers(self) -> None:
         cluster = self.cluster
         feed = self._feed
+        layout = QueueLayout("queue")
+        queue_keys = (layout.waiting, layout.delayed, layout.claims)
         cluster.run_until(
-            lambda: "queue/last" not in feed.string_values, limit_seconds=DRAIN_SECONDS_MAX
+            lambda: not any(key in feed.state for key in queue_keys),
+            limit_seconds=DRAIN_SECONDS_MAX,
         )
         self.close()
         cluster.run_for(LEASE_DRIFT_FACTOR * max(LEASES_SECONDS) + 2)

@@ -5,7 +5,6 @@ A missing account has a balance of 0, so the balances add up to 0 even after FLU
 also increments its own *receipt* key, which shows how often the transfer has taken effect.
 """
 
-import json
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -22,7 +21,6 @@ from multipaxos.client.mapping import ReplicatedDict
 from multipaxos.client.methods import AsyncMethods
 from multipaxos.instruments.simulation.recipes.checker import ATOMICITY, RecipeChecker
 from multipaxos.instruments.simulation.recipes.programs import ClientProgram, Task, TaskSignal
-from multipaxos.machines.pipelines import BATCH_SUBCOMMAND, pack_pipeline
 
 BANK_PREFIX = "bank/"
 RECEIPTS_PREFIX = f"{BANK_PREFIX}receipts/"
@@ -99,11 +97,6 @@ class SimulatedStore(AsyncMethods):
     @override
     async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         arguments = to_strings(command)
-        if arguments[1] == BATCH_SUBCOMMAND:
-            # A batch is a JSON list of reads. These servers lack the Redis protocol layer, which
-            # packs such a list into one pipeline command.
-            commands = [tuple(batched) for batched in json.loads(arguments[2])]
-            arguments = pack_pipeline(commands, reads=True)
         return await self.program.execute(*arguments, timeout_seconds=timeout_seconds or inf)
 
     @override

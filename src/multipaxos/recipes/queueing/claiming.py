@@ -1,0 +1,200 @@
+"""
+Takes items from a queue, or waits until there are any.
+
+A worker moves items to a new claim without reading them first, so workers never conflict. Before
+that it *surveys* the queue: it promotes the delayed items that are due, and looks for abandoned
+claims. An idle worker then watches the wake key and the leases of all claims.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import NamedTuple
+
+from multipaxos.machines.pipelines import expect_result, expect_value
+from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.base.worker import SLEEP_SECONDS_MAX
+from multipaxos.recipes.execution.calls import RecipeCall
+from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet, OnLost
+from multipaxos.recipes.leasing.wait_queue import Blocked, ChangeWaiter
+from multipaxos.recipes.queueing.layout import ClaimName, QueueLayout
+from multipaxos.recipes.queueing.old_items import OldItems
+
+CLAIM_ITEMS_MAX = 64
+"""The most items that one write takes."""
+PROMOTIONS_MAX = 128
+"""The most delayed items that one write promotes."""
+SURVEY_INTERVAL_SECONDS = 0.25
+"""While items are waiting, a worker surveys the queue only this often."""
+SUSPECT_DEATHS = 3
+"""
+After this many deaths of its worker, an item is a suspect, and a worker runs one suspect at a time.
+
+Otherwise a job that kills its process would make the items that were claimed with it fail too.
+"""
+
+
+@dataclass(eq=False, slots=True)
+class Claim:
+    """The items that were taken with one write."""
+
+    name: ClaimName
+    lease: HeldLease
+    stored_records: list[str]
+    """The claim's list, as far as its holder knows. That list only shrinks."""
+
+
+class _Source(NamedTuple):
+    """A list from which to take up to *count* items for the claim *name*."""
+
+    key: str
+    count: int  # type: ignore[assignment]
+    name: ClaimName
+    conditions: Sequence[Command] = ()
+    commands: Sequence[Command] = ()
+
+
+class Claimer:
+    """Makes claims in one queue. Only one thread or task may wait in it at a time."""
+
+    def __init__(
+        self, layout: QueueLayout, leases: LeaseSet, *, auto_renews: bool, on_lost: OnLost
+    ) -> None:
+        self.own_claims: set[ClaimName] = set()
+        """The claims whose jobs the owner of this object runs, even if their leases are lost."""
+        self._layout = layout
+        self._leases = leases
+        self._runner = leases.runner
+        self._auto_renews = auto_renews
+        self._on_lost = on_lost
+        self._waiting_count = 0
+        """The length of the waiting list, when it was last seen."""
+        self._next_survey_at = -inf
+        self._next_due_ms = inf
+        """When the first delayed item is due."""
+
+    async def wait_for_claim(self, count: Callable[[], int], call: RecipeCall) -> Claim | None:
+        """Claim up to ``count()`` items as soon as there are any; None at the call's deadline."""
+        waiter = ChangeWaiter(call, poll_seconds=SLEEP_SECONDS_MAX)
+        while not call.is_cancelled:
+            result = await self.try_to_claim(count(), call)
+            if isinstance(result, Claim):
+                return result
+            if result.observed_values and call.deadline.has_passed:
+                break
+            seconds_until_due = self._next_due_ms / 1000 - self._runner.time_of_day()
+            await waiter.wait(result, call.deadline.capped_at(seconds_until_due))
+        return None
+
+    async def try_to_claim(self, count: int, call: RecipeCall) -> Claim | Blocked:
+        """Claim up to *count* items, or say what must change before there can be any."""
+        count = min(count, CLAIM_ITEMS_MAX)
+        if self._waiting_count and self._runner.now() < self._next_survey_at:
+            return await self._claim_waiting_items(count, call)
+        layout = self._layout
+        old_items = OldItems(layout, call)
+        link, (self._waiting_count, first_delayed, claims, old_bounds) = await call.read_all(
+            ("LLEN", layout.waiting),
+            ("ZRANGE", layout.delayed, "0", "0", "WITHSCORES"),
+            ("SMEMBERS", layout.claims),
+            old_items.bounds_read,
+        )
+        self._next_due_ms = float(first_delayed[1]) if first_delayed else inf
+        self._waiting_count += await self._promote_due_items(call)
+        lease_values = await self._read_leases(claims, call)
+        for name, lease_value in lease_values.items():
+            if lease_value is None and self._may_take_over(name):
+                return await self._take_over(name, count, call)
+        old_count, old_values = await old_items.adopt(old_bounds, count, self._runner.new_id())
+        self._waiting_count += old_count
+        if self._waiting_count:
+            if old_values is not None and self._next_due_ms > self._now_ms():
+                self._next_survey_at = self._runner.now() + SURVEY_INTERVAL_SECONDS
+            return await self._claim_waiting_items(count, call)
+        if old_values is None:
+            return Blocked()
+        lease_keys = (layout.lease(name.serialized) for name in lease_values)
+        observed_leases = dict(zip(lease_keys, lease_values.values(), strict=True))
+        return Blocked(link, {layout.wake: None} | observed_leases | old_values)
+
+    async def _promote_due_items(self, call: RecipeCall) -> int:
+        """Move some delayed items that are due to the waiting list; return their number."""
+        now_ms = self._now_ms()
+        if now_ms < self._next_due_ms:
+            return 0
+        due_range = ("-inf", str(now_ms), "LIMIT", "0", str(PROMOTIONS_MAX))
+        _, names = await call.execute("ZRANGEBYSCORE", self._layout.delayed, *due_range)
+        if names:
+            wake = self._layout.wake_workers(self._runner.new_id())
+            await call.transact({}, *self._layout.promote(names), wake)
+        return len(names)
+
+    async def _read_leases(
+        self, claims: Sequence[str], call: RecipeCall
+    ) -> dict[ClaimName, str | None]:
+        """Return the value of each claim's lease, oldest claim first."""
+        names = sorted(map(ClaimName.parse, claims))
+        if not names:
+            return {}
+        lease_keys = (self._layout.lease(name.serialized) for name in names)
+        _, values = await call.execute("MGET", *lease_keys)
+        return dict(zip(names, values, strict=True))
+
+    def _may_take_over(self, name: ClaimName) -> bool:
+        own_claims = self.own_claims.copy()
+        runs_suspect = any(own.deaths >= SUSPECT_DEATHS for own in own_claims)
+        is_suspect = name.deaths + 1 >= SUSPECT_DEATHS
+        return name not in own_claims and not (is_suspect and runs_suspect)
+
+    async def _take_over(self, name: ClaimName, count: int, call: RecipeCall) -> Claim | Blocked:
+        """Claim items of the claim *name*, which has no lease. It may also have ended just now."""
+        layout = self._layout
+        key = layout.claimed(name.serialized)
+        _, (length, is_listed) = await call.read_all(
+            ("LLEN", key), ("SISMEMBER", layout.claims, name.serialized)
+        )
+        delist = ("SREM", layout.claims, name.serialized)
+        if not length:
+            if is_listed:
+                await call.execute(*delist)
+            return Blocked()
+        new_name = ClaimName(name.taken_at_us, name.deaths + 1, self._runner.new_id())
+        count = 1 if new_name.deaths >= SUSPECT_DEATHS else min(count, length)
+        has_no_lease = expect_value(layout.lease(name.serialized), None)
+        commands = [delist] if count == length else []
+        return await self._claim(_Source(key, count, new_name, [has_no_lease], commands), call)
+
+    async def _claim_waiting_items(self, count: int, call: RecipeCall) -> Claim | Blocked:
+        name = ClaimName(int(1e6 * self._runner.time_of_day()), 0, self._runner.new_id())
+        count = min(count, self._waiting_count)
+        return await self._claim(_Source(self._layout.waiting, count, name), call)
+
+    async def _claim(self, source: _Source, call: RecipeCall) -> Claim | Blocked:
+        layout = self._layout
+        name = source.name.serialized
+        claimed = layout.claimed(name)
+        lease = self._leases.new_lease(
+            layout.lease(name), auto_renews=self._auto_renews, on_lost=self._on_lost
+        )
+        # A release returns the items, for example if the outcome of this write stays unknown.
+        returns = [("LMOVE", claimed, layout.waiting, "RIGHT", "LEFT")] * source.count
+        lease.release_commands = (*returns, *layout.end_claim(name))
+        self._waiting_count = 0
+        reply = await self._leases.acquire(
+            lease,
+            {},
+            *[("LMOVE", source.key, claimed, "LEFT", "RIGHT")] * source.count,
+            ("SADD", layout.claims, name),
+            *source.commands,
+            ("LLEN", layout.waiting),
+            conditions=[expect_result(("EXISTS", source.key), 1), *source.conditions],
+            call=call,
+        )
+        if reply is None:
+            return Blocked()
+        self._waiting_count = reply.result[-1]
+        moved = reply.result[: source.count]
+        return Claim(source.name, lease, [stored for stored in moved if stored is not None])
+
+    def _now_ms(self) -> int:
+        return int(1000 * self._runner.time_of_day())

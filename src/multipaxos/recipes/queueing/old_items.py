@@ -1,0 +1,122 @@
+"""
+Migrates the items that release 0.14.0 or an earlier one has stored, and may still be storing.
+
+There, item n is the string ``<key>/item/<n>``, and its worker holds ``<key>/worker/<n>``.
+``<key>/last`` has the newest number, and all items below ``<key>/first`` are done.
+
+Old items are older than the waiting ones, so they move to the front of the waiting list. A worker
+moves only as many as it is about to claim, which keeps them in order.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import TypeAlias
+
+from multipaxos.machines.pipelines import expect_result
+from multipaxos.recipes.execution.calls import RecipeCall
+from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
+
+ITEMS_PER_MGET = 32
+ITEMS_PER_EXISTS = 2048
+
+Bounds: TypeAlias = Sequence[str | None]
+"""The values of the keys ``first`` and ``last``."""
+
+
+class OldItems:
+    """The old items of one queue, as *call* sees them."""
+
+    def __init__(self, layout: QueueLayout, call: RecipeCall) -> None:
+        self._layout = layout
+        self._call = call
+        self._first_key = f"{layout.key}/first"
+        self._last_key = f"{layout.key}/last"
+        self.bounds_read = ("MGET", self._first_key, self._last_key)
+
+    async def count(self, bounds: Bounds) -> int:
+        """Return the number of old items that are not done."""
+        blocks = _split(_numbers(bounds), ITEMS_PER_EXISTS)
+        return sum([await self._count_existing(block) for block in blocks])
+
+    async def adopt(
+        self, bounds: Bounds, count: int, unique_id: str
+    ) -> tuple[int, dict[str, str | None] | None]:
+        """
+        Move up to *count* items that no old worker holds to the waiting list; return their number.
+
+        Also return the values that must change before more can be moved; None if none must.
+        """
+        first, last = bounds
+        if last is None:
+            return 0, {self._last_key: None}
+        _, front = await self._call.execute("LINDEX", self._layout.waiting, "0")
+        if front is not None and _goes_first(parse_record(front)):
+            return 0, None
+        held, free = await self._scan(_numbers(bounds), count)
+        if free:
+            head = min([*held, max(free) + 1])
+            return await self._move(free, first, str(head), unique_id), None
+        if held:
+            workers = {self._worker_key(number): worker for number, worker in held.items()}
+            return 0, {self._last_key: last, **workers}
+        bound_values = {self._first_key: first, self._last_key: last}
+        token_key = f"{self._layout.key}/token"
+        await self._call.transact(bound_values, ("DEL", *bound_values, token_key))
+        return 0, None
+
+    async def _scan(self, numbers: range, count: int) -> tuple[dict[int, str], dict[int, str]]:
+        """Return the workers of the held items, and the texts of the first *count* free items."""
+        held: dict[int, str] = {}
+        free: dict[int, str] = {}
+        for block in _split(numbers, ITEMS_PER_EXISTS):
+            if not await self._count_existing(block):
+                continue
+            for chunk in _split(block, ITEMS_PER_MGET):
+                keys = [*map(self._item_key, chunk), *map(self._worker_key, chunk)]
+                _, values = await self._call.execute("MGET", *keys)
+                for number, text, worker in zip(chunk, values, values[len(chunk) :], strict=False):
+                    if text is not None and worker is not None:
+                        held[number] = worker
+                    elif text is not None:
+                        free[number] = text
+                    if len(free) == count:
+                        return held, free
+        return held, free
+
+    async def _move(
+        self, texts: dict[int, str], first: str | None, head: str, unique_id: str
+    ) -> int:
+        item_keys = [*map(self._item_key, texts)]
+        records = [Record(number, 0, 0, 0, text).serialized for number, text in texts.items()]
+        reply = await self._call.transact(
+            dict.fromkeys(map(self._worker_key, texts)),
+            ("DEL", *item_keys),
+            ("LPUSH", self._layout.waiting, *reversed(records)),
+            ("CAS", self._first_key, first, head) if first else ("SETNX", self._first_key, head),
+            self._layout.wake_workers(unique_id),
+            conditions=[expect_result(("EXISTS", *item_keys), len(item_keys))],
+        )
+        return 0 if reply.result is None else len(texts)
+
+    async def _count_existing(self, numbers: range) -> int:
+        _, count = await self._call.execute("EXISTS", *map(self._item_key, numbers))
+        return int(count)
+
+    def _item_key(self, number: int) -> str:
+        return f"{self._layout.key}/item/{number}"
+
+    def _worker_key(self, number: int) -> str:
+        return f"{self._layout.key}/worker/{number}"
+
+
+def _goes_first(record: Record) -> bool:
+    """Return whether *record* is itself an old item, or has been taken before."""
+    return record.due_ms == 0 or record.failures > 0
+
+
+def _numbers(bounds: Bounds) -> range:
+    first, last = bounds
+    return range(int(first or 1), int(last or 0) + 1)
+
+
+def _split(numbers: range, size: int) -> Iterator[range]:
+    return (numbers[start : start + size] for start in range(0, len(numbers), size))
