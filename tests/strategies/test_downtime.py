@@ -15,7 +15,14 @@ from tests.strategies.support import (
 )
 from tests.strategies.test_expiry import execute
 
-from multipaxos.chain.downtime import MARK_CLIENT, Estimator, Sighting, newest_mark, sighting_of
+from multipaxos.chain.downtime import (
+    ESTIMATE_CLIENT,
+    MARK_CLIENT,
+    Estimator,
+    Sighting,
+    newest_mark,
+    sighting_of,
+)
 from multipaxos.chain.links import EarlyVote, NewMaster, Snapshot, Updates, updates_in
 from multipaxos.chain.settings import CLOCK_RATE_ERROR, Settings
 from multipaxos.composition import compose, strategy_names
@@ -65,9 +72,9 @@ def kill_all(cluster: SimulatedCluster, *, for_seconds: float) -> None:
     cluster.run_for(for_seconds)
 
 
-def mark_count(cluster: SimulatedCluster) -> int:
+def update_count(cluster: SimulatedCluster, client: str) -> int:
     links = (chosen.value for chosen in cluster.invariants.chosen.values())
-    return sum(update.client == MARK_CLIENT for link in links for update in updates_in(link))
+    return sum(update.client == client for link in links for update in updates_in(link))
 
 
 # ------------------------------------------------------------------------------------ while running
@@ -80,7 +87,7 @@ def test_a_key_does_not_outlive_its_ttl_by_the_allowed_clock_error(master: bool)
     cluster.run_for(50)
 
     assert is_on_time(cluster, "A")
-    assert mark_count(cluster) == 0
+    assert update_count(cluster, ESTIMATE_CLIENT) == 0
 
 
 def test_the_rounding_of_each_link_is_carried_over() -> None:
@@ -96,14 +103,14 @@ def test_the_rounding_of_each_link_is_carried_over() -> None:
     assert replica.snapshot.time - time == pytest.approx(1e6 * (cluster.time.now - now), abs=1)
 
 
-def test_a_failover_leaves_no_mark() -> None:
+def test_a_failover_needs_no_estimate() -> None:
     cluster = cluster_with_token()
     master = master_of(cluster)
 
     cluster.crash(master)
 
     assert is_on_time(cluster, other_uids(cluster, master)[0])
-    assert mark_count(cluster) == 0
+    assert update_count(cluster, ESTIMATE_CLIENT) == 0
 
 
 # ----------------------------------------------------------------------------------- ordinary stops
@@ -142,7 +149,6 @@ def test_a_master_reads_nothing_at_once_before_it_knows_the_time() -> None:
 def test_servers_that_stop_in_turn_count_the_stop_with_any_two(
     started: str, stopped: str, is_orderly: bool, master: bool
 ) -> None:
-    """A voter that has missed six seconds subtracts what a slow clock loses in them."""
     cluster = cluster_with_token(master=master, traced=False)
     for uid in stopped:
         cluster.submit(uid, ("SET", "k", uid))
@@ -157,7 +163,7 @@ def test_servers_that_stop_in_turn_count_the_stop_with_any_two(
         cluster.start(uid)
         cluster.run_for(5)
 
-    assert 0 <= lateness(cluster, started[0]) < 0.8
+    assert is_on_time(cluster, started[0])
 
 
 @with_and_without_master
@@ -185,6 +191,28 @@ def test_a_start_without_a_quorum_does_not_hide_the_stop_before_it() -> None:
     cluster.start()
 
     assert is_on_time(cluster, "A")
+
+
+@with_and_without_master
+@pytest.mark.parametrize("missed_stops", [0, 2])
+def test_a_voter_that_has_long_been_down_confirms_the_whole_stop(
+    missed_stops: int, master: bool
+) -> None:
+    cluster = cluster_with_token(master=master, traced=False)
+    cluster.crash("C")
+    for _ in range(missed_stops):
+        kill_all(cluster, for_seconds=600)
+        cluster.start("A", "B")
+        execute(cluster, "A", "SET k v")
+    cluster.run_for(100)
+    execute(cluster, "A", "SET brief 1 EX 3")
+    kill_all(cluster, for_seconds=5)
+
+    cluster.start("A", "C")
+
+    assert result_of(execute(cluster, "C", "GET brief")) is None
+    assert is_on_time(cluster, "A")
+    assert update_count(cluster, MARK_CLIENT) == 0
 
 
 def test_a_lost_request_for_sightings_is_repeated() -> None:
@@ -226,10 +254,10 @@ def test_a_new_master_that_has_caught_up_counts_on_from_a_peer() -> None:
 
     assert master_of(cluster) == follower
     assert is_on_time(cluster, follower)
-    assert mark_count(cluster) == 0
+    assert update_count(cluster, ESTIMATE_CLIENT) == 0
 
 
-def test_a_restarted_server_leaves_no_mark_in_a_busy_chain_without_a_master() -> None:
+def test_a_restarted_server_needs_no_estimate_in_a_busy_chain_without_a_master() -> None:
     cluster = cluster_with_token(master=False, traced=False)
     cluster.crash("C")
     cluster.start("C")
@@ -241,7 +269,7 @@ def test_a_restarted_server_leaves_no_mark_in_a_busy_chain_without_a_master() ->
     cluster.run_for(3)
 
     assert not cluster.unanswered
-    assert mark_count(cluster) == 0
+    assert update_count(cluster, ESTIMATE_CLIENT) == 0
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -330,23 +358,26 @@ def test_a_peer_without_an_estimate_completes_the_quorum_and_adds_nothing() -> N
     assert "Sighted" not in message_counts(cluster)
 
 
-def lose_a_stop_while_c_is_away(cluster: SimulatedCluster) -> None:
-    """Let the chain lose an hour, and then start C beside A, whose clock is ahead."""
+def lose_a_stop_while_c_is_away(cluster: SimulatedCluster, jump_seconds: float = 2 * HOUR) -> None:
+    """Let the chain lose an hour, and then start C beside A, whose clock has jumped ahead."""
     kill_all(cluster, for_seconds=HOUR)
     cluster.jump_clock("A", -HOUR)
     cluster.start("A", "B")
     execute(cluster, "A", "SET lock 1 EX 60")
     cluster.run_for(1)
     kill_all(cluster, for_seconds=1)
-    cluster.jump_clock("A", 2 * HOUR)
+    cluster.jump_clock("A", jump_seconds)
     cluster.start("A", "C")
 
 
 @with_and_without_master
-def test_a_voter_that_has_missed_a_mark_confirms_no_wrong_clock(master: bool) -> None:
+@pytest.mark.parametrize("jump_seconds", [HOUR, 2 * HOUR], ids=["set right", "set ahead"])
+def test_a_voter_that_has_missed_a_mark_confirms_no_wrong_clock(
+    jump_seconds: float, master: bool
+) -> None:
     cluster = cluster_with_token(master=master)
 
-    lose_a_stop_while_c_is_away(cluster)
+    lose_a_stop_while_c_is_away(cluster, jump_seconds)
 
     assert result_of(execute(cluster, "A", "GET lock")) == "1"
 
@@ -424,4 +455,4 @@ def test_a_peer_that_has_timed_only_older_updates_spares_no_estimate() -> None:
     cluster.start("A")
 
     assert 0 <= lateness(cluster, "A") < 2
-    assert mark_count(cluster) == 1
+    assert update_count(cluster, ESTIMATE_CLIENT) == 1

@@ -2,20 +2,21 @@
 Estimates the chain's time from what the voters remember, after a stop or a catch-up.
 
 A *sighting* says since when a voter has known some links, by learning them or by voting for them.
-The voter measures a stop by its time of day, and everything else by its monotonic clock. A proposer
-that relies on sightings may count too little, so it leaves a *mark* in the chain.
+The voter measures a stop by its time of day, and everything else by its monotonic clock. If the
+voters' estimates disagree, the proposer may count too little, so it leaves a *mark* in the chain.
+Right clocks agree, and leave no mark.
 
 No key ends early for these reasons. A link is seen only after it was proposed, so a sighting of the
 newest updates never overstates their age, unless the voter's time of day has jumped. The estimate
 is at most the highest of these sightings, which makes it safe while all clocks are right. It is
 also at most the second highest of all voters, so a right clock confirms it if one clock is wrong.
 That right clock may belong to a voter that has missed links, and so does not know how much time the
-chain has lost meanwhile. Such a voter counts only if it has missed no mark, and only after
-subtracting what slow clocks can have lost.
+chain has lost meanwhile. Such a voter counts only if it has missed no mark. Unless it agrees with
+the highest sighting, it also subtracts what slow clocks can have lost.
 
-One loss leaves no mark: a new proposer counts from its own vote on the previous updates, and so
-loses the delay of that Accept. If a voter missed such a change of proposer, and another voter's
-clock then jumps ahead, a key can end early by that delay.
+Two losses leave no mark, and let a clock that jumps ahead end a key early if the second voter has
+missed them. A new proposer, and estimates that nearly agree, lose a fraction of a second. And a
+clock that has run slow and then jumps by just what it has lost looks like a longer stop.
 """
 
 from collections.abc import Iterable, Sequence
@@ -35,8 +36,12 @@ from multipaxos.chain.links import (
 from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.state_machine import EXPIRED
 
-MARK_CLIENT = "chain.downtime"
+ESTIMATE_CLIENT = "chain.downtime"
+"""The client id of the update whose link records an estimate."""
+MARK_CLIENT = "chain.lost-time"
 """The client id of all marks. Its session remembers the link of the newest mark."""
+AGREEMENT_SECONDS = 0.25
+"""Two estimates agree if they differ by no more than this."""
 
 
 class Sighting(NamedTuple):
@@ -61,9 +66,14 @@ def sighting_of(state: DurableState, at: float) -> Sighting:
     return Sighting(state.instance, tuple(times), at)
 
 
-def mark_for(link: int) -> Update:
-    """Return the mark for the link of this number. It changes no key."""
-    return Update(request_id=RequestID(MARK_CLIENT, link), command=(EXPIRED, ""), since=link)
+def estimate_link(number: int, *, has_mark: bool) -> Updates:
+    """Return the link *number*, which changes no key and only serves to record an estimate."""
+    clients = (ESTIMATE_CLIENT, MARK_CLIENT) if has_mark else (ESTIMATE_CLIENT,)
+    updates = (
+        Update(request_id=RequestID(client, number), command=(EXPIRED, ""), since=number)
+        for client in clients
+    )
+    return Updates(updates=tuple(updates))
 
 
 def newest_mark(snapshot: Snapshot) -> int:
@@ -89,9 +99,14 @@ class Estimator:
 
     def agreed_instant(self, voters: Sequence[Sequence[Sighting]], *, is_alone: bool) -> float:
         """Return the instant that the sightings of two *voters* confirm, or of a lone server."""
-        instants = sorted([inf, inf, *map(self._voters_instant, voters)])
         first_seen_at = self.first_seen_at(sighting for voter in voters for sighting in voter)
-        return max(first_seen_at, instants[0 if is_alone else 1])
+        instants = [self._confirmed_instant(voter, first_seen_at) for voter in voters]
+        return max(first_seen_at, sorted([inf, inf, *instants])[0 if is_alone else 1])
+
+    def may_lose_time(self, voters: Sequence[Sequence[Sighting]], agreed_instant: float) -> bool:
+        """Return whether *agreed_instant* is missing, or one of the *voters* has counted more."""
+        earliest = min(self._voters_instant(voter, slowest_rate=1.0) for voter in voters)
+        return agreed_instant == inf or agreed_instant > earliest + AGREEMENT_SECONDS
 
     def first_seen_at(self, sightings: Iterable[Sighting]) -> float:
         """Return the instant of the earliest of *sightings* that includes the newest updates."""
@@ -101,10 +116,17 @@ class Estimator:
         links_behind = max(0, self.newest_updates + 1 - sighting.instance)
         return self.time in sighting.times[links_behind:]
 
-    def _voters_instant(self, sightings: Sequence[Sighting]) -> float:
+    def _confirmed_instant(self, sightings: Sequence[Sighting], first_seen_at: float) -> float:
+        """Return a voter's instant. Allow for slow clocks, unless *first_seen_at* agrees."""
+        instant = self._voters_instant(sightings, slowest_rate=1.0)
+        if abs(instant - first_seen_at) <= AGREEMENT_SECONDS:
+            return instant
+        return self._voters_instant(sightings, slowest_rate=1 - self.rate_error)
+
+    def _voters_instant(self, sightings: Sequence[Sighting], *, slowest_rate: float) -> float:
         instants = [
             # The slowest clock would have needed this long for the time that the voter has missed.
-            sighting.at + (self.time - time) / SECOND / (1 - self.rate_error)
+            sighting.at + (self.time - time) / SECOND / slowest_rate
             for sighting in sightings
             for time in sighting.times
             if time <= self.time and sighting.instance > self.newest_mark

@@ -13,7 +13,7 @@ from typing import Any
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, Nack, PeerID, Prepare, Promise, ProposalID
-from multipaxos.chain.downtime import Estimator, Sighting, mark_for, newest_mark, sighting_of
+from multipaxos.chain.downtime import Estimator, Sighting, estimate_link, newest_mark, sighting_of
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.evaluation import ComputeEffect
 from multipaxos.chain.expiry_index import ExpiryIndex
@@ -77,8 +77,8 @@ class Expiring(BaseReplicatedValue):
 
     After a start or a catch-up, a server has not seen the newest updates proposed: it has not
     *timed* them. Before it proposes updates or serves reads, it asks its peers. It counts on from a
-    peer that has timed them. Otherwise it waits for a quorum, and proposes their estimate with a
-    mark; see :mod:`multipaxos.chain.downtime`.
+    peer that has timed them. Otherwise it waits for a quorum, and proposes their estimate; see
+    :mod:`multipaxos.chain.downtime`.
 
     The leader proposes the removal of expired keys; if it is late, any server does. A key exists
     until a link removes it, because another server could still find it. So a master removes the
@@ -192,7 +192,8 @@ class Expiring(BaseReplicatedValue):
     @override
     def voted_early(self, link: Link) -> None:
         super().voted_early(link)
-        self._record_sighting()
+        if isinstance(link, Updates):
+            self._record_sighting()
 
     def record_proposal_time(self, *, after: Sequence[Link]) -> int:
         """Note that updates are proposed now, *after* some links; return the time to record."""
@@ -320,7 +321,7 @@ class Expiring(BaseReplicatedValue):
 
     @override
     def takes_link(self, read: Command) -> bool:
-        """Put every read behind the mark, until the time is known."""
+        """Put every read behind the estimate, until the time is known."""
         return self._must_estimate or super().takes_link(read)
 
     @override
@@ -329,7 +330,7 @@ class Expiring(BaseReplicatedValue):
         return () if self._must_estimate else super().waiting_updates()
 
     def _estimate_before(self, link: Link | None) -> Link | None:
-        """Ask for sightings. Return *link* if there is one, or the mark once a quorum replied."""
+        """Ask for sightings. Return *link* if there is one, or else the estimate of a quorum."""
         if link is None and not self.queue and self.lease is None:
             return None
         if self._asked_in_instance != self.instance:
@@ -338,9 +339,10 @@ class Expiring(BaseReplicatedValue):
         if link is not None or self.links_in_flight() or not has_quorum:
             return link
         voters = [self._sightings(), *map(self._peer_sightings.__getitem__, self._replying_peers())]
-        instant = self._estimator().agreed_instant(voters, is_alone=not self.peers)
+        estimator = self._estimator()
+        instant = estimator.agreed_instant(voters, is_alone=not self.peers)
         self._last_updates_at = min(self._last_updates_at, instant)
-        return Updates(updates=(mark_for(self.instance),))
+        return estimate_link(self.instance, has_mark=estimator.may_lose_time(voters, instant))
 
     def _replying_peers(self) -> list[PeerID]:
         return [uid for uid in self.peers if uid in self._peer_sightings]

@@ -2,7 +2,7 @@
 
 from math import inf
 
-from multipaxos.chain.downtime import MARK_CLIENT
+from multipaxos.chain.downtime import ESTIMATE_CLIENT, MARK_CLIENT
 from multipaxos.chain.links import Link, Updates, updates_in
 from multipaxos.instruments.invariants.names import NOTHING_ENDS_EARLY
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -23,8 +23,8 @@ class ChainTimeChecker:
     the first instant is the start of the event that proposed it. For the link of a slow Lua script,
     it is the script's call.
 
-    After a server's time of day has jumped, a mark may also make up for the time that the chain has
-    lost since the previous mark; see :mod:`multipaxos.chain.downtime`.
+    After a server's time of day has jumped, an estimate may also make up for the time that the
+    chain has lost since the previous mark; see :mod:`multipaxos.chain.downtime`.
     """
 
     def __init__(self) -> None:
@@ -37,9 +37,9 @@ class ChainTimeChecker:
         self._allowance_since_mark = inf
         """The same for the link since the newest mark that allows the most."""
 
-    def excuse_mark(self, link: Link) -> None:
-        """Let *link* record any time, if it has a mark."""
-        if _has_mark(link):
+    def excuse_estimate(self, link: Link) -> None:
+        """Let *link* record any time, if it is an estimate."""
+        if _has_update_of(ESTIMATE_CLIENT, link):
             self._allowance = self._allowance_since_mark = inf
 
     def check_chosen(
@@ -68,11 +68,10 @@ class ChainTimeChecker:
         own_allowance = rate * (now - earliest)
         allowance = self._allowance + unrecorded
         since_mark = self._allowance_since_mark + unrecorded
-        has_mark = _has_mark(link)
-        if has_mark and has_clock_jumped and allowance < 0:
+        if _has_update_of(ESTIMATE_CLIENT, link) and has_clock_jumped and allowance < 0:
             allowance = min(0.0, since_mark)
         self._allowance = min(allowance, own_allowance)
-        is_first = has_mark or since_mark == inf
+        is_first = _has_update_of(MARK_CLIENT, link) or since_mark == inf
         self._allowance_since_mark = own_allowance if is_first else max(since_mark, own_allowance)
         if allowance < -ROUNDING_SECONDS:
             raise InvariantViolation(
@@ -82,5 +81,5 @@ class ChainTimeChecker:
             )
 
 
-def _has_mark(link: Link) -> bool:
-    return any(update.client == MARK_CLIENT for update in updates_in(link))
+def _has_update_of(client: str, link: Link) -> bool:
+    return any(update.client == client for update in updates_in(link))

@@ -269,7 +269,9 @@ class ClusterAssembly(ABC):
         )
         charter = chain.invariants.applied.model.prefixes[-1].charter
         if self.jumped_seconds and charter is not None and len(charter.voters) == 1:
-            chain.time_checker.excuse_mark(chosen.value)  # A lone server trusts its time of day.
+            chain.time_checker.excuse_estimate(
+                chosen.value
+            )  # A lone server trusts its time of day.
         chain.invariants.run_check(check, chosen.link, chosen.value)
         if self.traced:
             self.servers[chosen.acceptors[-1]].trace.record("chosen", chosen.traced)
