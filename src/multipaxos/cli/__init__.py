@@ -27,6 +27,7 @@ SECTIONS = {
         "locks": (CLI, "Show who holds which lock, and who waits."),
         # A schedule is a distributed cron job.
         "schedules": (CLI, "Show each schedule's next run, and how its last run ended."),
+        "queues": (CLI, "Show the queues of jobs; retry or delete failed items."),
         "shell": (CLI, "Type commands at a prompt, or pipe them in."),
         "history": (CLI, "Show the newest entries of the shared log."),
         "client": (CLI, "Propose a value, and wait until it is chosen."),

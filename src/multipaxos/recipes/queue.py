@@ -31,7 +31,7 @@ from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
 from multipaxos.recipes.queueing.claiming import Claim, Claimer
 from multipaxos.recipes.queueing.item import Item, ReferenceTracker
 from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
-from multipaxos.recipes.queueing.status import count_unfinished
+from multipaxos.recipes.queueing.length import count_unfinished
 from multipaxos.recipes.queueing.worker import QueueWorker
 
 RETRY_FACTOR = 3

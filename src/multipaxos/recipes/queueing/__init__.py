@@ -7,5 +7,6 @@ together with a lease. Each move between lists is atomic, so no item is lost, an
 share an item. A claim whose lease has run out is *abandoned*, and other workers take its items.
 
 Reading order: ``layout`` (the keys), ``claiming`` (taking items), ``worker`` (running jobs),
-``settling`` (recording how they have ended) and ``status``. ``old_items`` is a migration.
+``settling`` (recording how they have ended) and ``length``. ``inspection`` serves operators, and
+``old_items`` is a migration.
 """

@@ -8,10 +8,12 @@ Old items are older than the waiting ones, so they move to the front of the wait
 moves only as many as it is about to claim, which keeps them in order.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TypeAlias
 
+from multipaxos.client.value import Store
 from multipaxos.machines.pipelines import expect_result
+from multipaxos.machines.texts.patterns import escape_pattern
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
 
@@ -34,8 +36,11 @@ class OldItems:
 
     async def count(self, bounds: Bounds) -> int:
         """Return the number of old items that are not done."""
-        blocks = _split(_numbers(bounds), ITEMS_PER_EXISTS)
-        return sum([await self._count_existing(block) for block in blocks])
+        return await self._count_keys(self._item_key, _numbers(bounds))
+
+    async def count_held(self, bounds: Bounds) -> int:
+        """Return the number of items that old workers hold."""
+        return await self._count_keys(self._worker_key, _numbers(bounds))
 
     async def adopt(
         self, bounds: Bounds, count: int, unique_id: str
@@ -68,7 +73,7 @@ class OldItems:
         held: dict[int, str] = {}
         free: dict[int, str] = {}
         for block in _split(numbers, ITEMS_PER_EXISTS):
-            if not await self._count_existing(block):
+            if not await self._count_keys(self._item_key, block):
                 continue
             for chunk in _split(block, ITEMS_PER_MGET):
                 keys = [*map(self._item_key, chunk), *map(self._worker_key, chunk)]
@@ -97,15 +102,27 @@ class OldItems:
         )
         return 0 if reply.result is None else len(texts)
 
-    async def _count_existing(self, numbers: range) -> int:
-        _, count = await self._call.execute("EXISTS", *map(self._item_key, numbers))
-        return int(count)
+    async def _count_keys(self, key_of: Callable[[int], str], numbers: range) -> int:
+        count = 0
+        for block in _split(numbers, ITEMS_PER_EXISTS):
+            count += (await self._call.execute("EXISTS", *map(key_of, block))).result
+        return count
 
     def _item_key(self, number: int) -> str:
         return f"{self._layout.key}/item/{number}"
 
     def _worker_key(self, number: int) -> str:
         return f"{self._layout.key}/worker/{number}"
+
+
+def find_old_queues(store: Store, prefix: str) -> Iterator[str]:
+    """Yield the keys of the queues with *prefix* that have old items."""
+    for first_key in store.keys(f"{escape_pattern(prefix)}*/first"):
+        key = first_key.removesuffix("/first")
+        first, last = store.call("MGET", first_key, f"{key}/last")
+        has_bounds = all(bound and bound.isdecimal() for bound in (first, last))
+        if has_bounds and store.keys(f"{escape_pattern(key)}/item/*"):
+            yield key
 
 
 def _goes_first(record: Record) -> bool:
