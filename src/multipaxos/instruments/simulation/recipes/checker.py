@@ -28,7 +28,7 @@ EXCLUSION = "Exclusion"
 The guarantee of mutual exclusion.
 
 A lock or other resource never has more holders at once than its recipe allows. Also, ``run_once``
-never runs a job twice in one period.
+never runs a job twice in one period, and without faults a queue repeats no finished item.
 """
 GROWING_TOKENS = "GrowingTokens"
 """The guarantee that the fencing tokens of a lock, election or queue item always increase."""
@@ -64,6 +64,7 @@ ATOMICITY = "Atomicity"
 """
 The guarantee that an atomic function (a client-side transaction) sees no partial effects, and sees
 all calls acknowledged before it began. A call takes effect at most once, and never if it failed.
+That includes the items that it puts into a queue.
 """
 NO_LEFTOVERS = "NoLeftovers"
 """The guarantee that a resource which nobody holds or waits for leaves no key behind."""

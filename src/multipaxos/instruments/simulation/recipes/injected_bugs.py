@@ -1,11 +1,13 @@
 """Deliberately broken recipes. Each shows that the simulator's checker finds one kind of bug."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 from typing_extensions import override
 
+from multipaxos.client.atomic.attempt import is_in_atomic_function
 from multipaxos.client.atomic.requests import Send
 from multipaxos.client.atomic.runner import CommitBatch
 from multipaxos.client.errors import ClientError, NotReachableError, UnknownOutcomeError
@@ -18,7 +20,9 @@ from multipaxos.recipes import (
     AsyncCounter,
     AsyncElection,
     AsyncLock,
+    AsyncQueue,
     AsyncSession,
+    Item,
 )
 from multipaxos.recipes.execution.calls import (
     RecipeCall,
@@ -275,6 +279,36 @@ class RerunAfterTimeout(SimulatedRunner):
             raise NotReachableError(str(error)) from error
 
 
+class PutOutsideCommit(AsyncQueue):
+    """Bug: in an atomic function, ``put`` sends its item at once, and not with the commit."""
+
+    @override
+    def put(self, text: Any, *, delay_seconds: Any = 0) -> Any:
+        if not is_in_atomic_function():
+            return super().put(text, delay_seconds=delay_seconds)
+        number, addition = self._new_item(text, delay_seconds)
+
+        async def send(_: RecipeCall) -> None:
+            with suppress(ClientError):
+                await self._add_now(number, addition)
+
+        self.runner.new_job(send).start()
+        return number
+
+
+class FinishedAtStart(AsyncQueue):
+    """Bug: a worker removes an item before its job has ended, so a death loses the item."""
+
+    @override
+    def start(self, job: Callable[[Item], Any], concurrency: int = 1) -> None:
+        async def remove_and_run(item: Item) -> None:
+            claim = self.layout.claim_of_lease(item.hold.key)
+            await self.store.execute("DEL", self.layout.claimed(claim))
+            await job(item)
+
+        super().start(remove_and_run, concurrency)
+
+
 @dataclass(frozen=True)
 class RecipeBug:
     """
@@ -313,4 +347,6 @@ RECIPE_BUGS: Mapping[str, RecipeBug] = {
     ),
     "unchecked-absence": RecipeBug(UncheckedAbsence, "transfers", checker.ATOMICITY),
     "rerun-after-silence": RecipeBug(RerunAfterTimeout, "transfers", checker.ATOMICITY),
+    "put-outside-commit": RecipeBug(PutOutsideCommit, "queue", checker.ATOMICITY),
+    "finished-at-start": RecipeBug(FinishedAtStart, "queue", checker.CORRECT_DATA),
 }

@@ -38,6 +38,7 @@ from multipaxos.instruments.simulation.recipes.checker import (
     RecipeChecker,
 )
 from multipaxos.instruments.simulation.recipes.injected_bugs import RecipeBug
+from multipaxos.instruments.simulation.recipes.orders import ORDERS_PREFIX, QUEUE
 from multipaxos.instruments.simulation.recipes.programs import ClientProgram
 from multipaxos.instruments.simulation.recipes.transfers import BANK_PREFIX
 from multipaxos.instruments.simulation.recipes.workloads import (
@@ -52,7 +53,6 @@ from multipaxos.machines.keyspace.quota import MIB, size_of
 from multipaxos.recipes.execution.calls import log
 from multipaxos.recipes.leasing.lock_record import parse_holder
 from multipaxos.recipes.locking.once_per_period import PERIOD_KEY_INFIX, STARTED_MARKER
-from multipaxos.recipes.queueing.layout import QueueLayout
 
 FAULT_PHASE_SECONDS = 25.0
 FAULT_FREE_SECONDS = 12.0
@@ -217,13 +217,7 @@ class RecipeRun(RandomRun):
         self.cluster.time.call_later(CHECK_INTERVAL_SECONDS, self._check_periodically)
 
     def _unprocessed_items(self) -> list[str]:
-        shared = self.shared
-        erased_at = self._feed.erased_at  # When the store last lost data.
-        return [
-            text
-            for text, at in shared.enqueued_items.items()
-            if at > erased_at and text not in shared.processed_items
-        ]
+        return self.shared.items.unprocessed(self.checker)
 
     def _record_warning(self, record: LogRecord) -> bool:
         self.shared.warned_periods.add(getattr(record, "period", ""))
@@ -263,8 +257,7 @@ class RecipeRun(RandomRun):
     def _check_leftovers(self) -> None:
         cluster = self.cluster
         feed = self._feed
-        layout = QueueLayout("queue")
-        queue_keys = (layout.waiting, layout.delayed, layout.claims)
+        queue_keys = (QUEUE.waiting, QUEUE.delayed, QUEUE.claims)
         cluster.run_until(
             lambda: not any(key in feed.state for key in queue_keys),
             limit_seconds=DRAIN_SECONDS_MAX,
@@ -276,6 +269,8 @@ class RecipeRun(RandomRun):
         allowed_prefixes = (
             "count",
             BANK_PREFIX,
+            ORDERS_PREFIX,
+            QUEUE.failed,
             FILLER_KEY,
             CONFIG_PREFIX,
             RACING_CONFIG_PREFIX,

@@ -14,13 +14,16 @@ from math import inf
 from typing import Any
 
 from multipaxos.errors import MultipaxosError
+from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.recipes.checker import (
     CORRECT_DATA,
     EXCLUSION,
+    LEASE_DRIFT_FACTOR,
     TIMELY_RETURN,
     Contender,
     RecipeChecker,
 )
+from multipaxos.instruments.simulation.recipes.orders import QUEUE, ItemHistory, Shop
 from multipaxos.instruments.simulation.recipes.programs import ClientProgram
 from multipaxos.instruments.simulation.recipes.transfers import (
     Bank,
@@ -37,6 +40,7 @@ from multipaxos.recipes import (
     AsyncReadLock,
     AsyncSemaphore,
     AsyncSession,
+    Item,
     LockLostError,
 )
 from multipaxos.recipes.base.ownership import AcquirableRecipe
@@ -97,10 +101,7 @@ class SharedRunState:
     """The keys of the ``run_once`` periods about which the client library logged a warning."""
     increment_times: list[float] = field(default_factory=list)
     """The virtual times at which the counter's acknowledged additions were requested."""
-    enqueued_items: dict[str, float] = field(default_factory=dict)
-    """The acknowledged items of the queue, with the virtual time at which each was put."""
-    processed_items: set[str] = field(default_factory=set)
-    """The items that a worker has finished."""
+    items: ItemHistory = field(default_factory=ItemHistory)
     config_caches: list[tuple[ClientProgram, str, AsyncConfiguration]] = field(default_factory=list)
     """The open configuration caches, each with its program and its key prefix."""
     transfers: TransferOutcomes = field(default_factory=TransferOutcomes)
@@ -254,15 +255,23 @@ class Workload:
         return [partial(self._hold_in_block, semaphore)] * self._rng.randint(1, 2)
 
     def queue(self) -> list["Iteration"]:
-        """Return a task that puts items in a queue. Also start a worker, which never stops."""
-        queue = self._make_recipe(AsyncQueue, key="queue")
+        """Return tasks that put items and place orders. Also start a worker, which never stops."""
+        options = {"key": QUEUE.key, "attempts": 3, "retry_seconds": 0.5}
+        queue = self._make_recipe(AsyncQueue, **options)
 
         async def work_for_ever() -> None:
             while True:
                 await self._process_item(queue)
 
-        self._program.start(work_for_ever)
-        return [partial(self._put, queue)]
+        if self._rng.random() < 1 / 2:
+            self._program.start(work_for_ever)
+        else:
+            queue.start(partial(self._run_job, queue), concurrency=self._rng.randint(1, 4))
+        store = SimulatedStore(self._program, SimulatedRunner)
+        shop = Shop(
+            store, self._make_recipe(AsyncQueue, **options), self._checker, self._shared.items
+        )
+        return [partial(self._put, queue), shop.order]
 
     def counter(self) -> list["Iteration"]:
         """Return a task that increments a shared counter and reads it back."""
@@ -435,8 +444,8 @@ class Workload:
         text = self._program.new_id()
         called_at = self._checker.now
         with suppress(MultipaxosError):
-            await queue.put(text)
-            self._shared.enqueued_items[text] = called_at
+            await queue.put(text, delay_seconds=self._rng.choice((0, 0, 1.5)))
+            self._shared.items.put_at[text] = called_at
         await self._program.sleep(self._rng.uniform(0, 3))
 
     async def _process_item(self, queue: AsyncQueue) -> None:
@@ -449,17 +458,34 @@ class Workload:
         self._checker.check_return_time(self._program, called_at, timeout_seconds)
         if item is None:
             return
+        await self._work_on(queue, item, claimed_at=called_at)
+        if self._rng.random() < 1 / 8:
+            await queue.give_back(item)
+            return
+        self._shared.items.processed_by[item.text] = self._program
+        with suppress(MultipaxosError):
+            await queue.done(item)
+
+    async def _run_job(self, queue: AsyncQueue, item: Item) -> None:
+        if not queue.leases.is_held(item.hold):
+            raise ValueError("the program was paused before this job could begin")
+        # The claim was requested at most one lease ago, or it would not be held.
+        claimed_at = self._checker.now - LEASE_DRIFT_FACTOR * self._lease_seconds
+        try:
+            await self._work_on(queue, item, claimed_at=claimed_at)
+        except InvariantViolation as violation:  # The worker would take it for the job's own error.
+            self._program.start(partial(_raise, violation))
+        if self._rng.random() < 1 / 4:
+            raise ValueError("this attempt fails")
+        self._shared.items.processed_by[item.text] = self._program
+
+    async def _work_on(self, queue: AsyncQueue, item: Item, *, claimed_at: float) -> None:
+        self._shared.items.check_start(self._checker, item.text)
         with self._contend_for(f"item {item.text}") as contender:
-            contender.waiting_since = contender.renewed_at = called_at
+            contender.waiting_since = contender.renewed_at = claimed_at
             contender.highest_earlier_token = 0
             with self._relying_on(contender, queue, lease=item.hold, token=item.token):
                 await self._program.sleep(self._work_seconds() / 4)
-            if self._rng.random() < 1 / 8:
-                await queue.give_back(item)
-                return
-            self._shared.processed_items.add(item.text)
-            with suppress(MultipaxosError):
-                await queue.done(item)
 
     async def _increment_and_check(self, counter: AsyncCounter) -> None:
         increment_times = self._shared.increment_times
@@ -501,6 +527,10 @@ class Workload:
         with suppress(MultipaxosError):
             self._shared.config_caches.append((program, prefix, await cache.__aenter__()))
         await program.sleep(self._rng.uniform(0, 4))
+
+
+async def _raise(error: Exception) -> None:
+    raise error
 
 
 Iteration = Callable[[], Coroutine[Any, Any, None]]
