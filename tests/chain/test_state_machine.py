@@ -140,6 +140,7 @@ def test_a_command_form_says_which_arguments_are_keys(
         (7, 7),
         ("x", "x"),
         (Failure("ERR no"), {"error": "ERR no"}),
+        (("a", None, 1, True), ["a", None, 1, True]),
         (("a", None, (1, Failure("E"))), ["a", None, [1, {"error": "E"}]]),
     ],
 )

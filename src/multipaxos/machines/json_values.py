@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from hashlib import sha256
+from types import NoneType
 from typing import Any
 
 from multipaxos.machines.maps import Map
@@ -11,6 +12,9 @@ from multipaxos.machines.state_machine import RESULT_DEPTH_MAX, Failure, Result,
 FINGERPRINT_DIGITS = 32
 """How many hexadecimal digits of SHA-256 make up a result's fingerprint: 128 bits."""
 
+_SCALAR_TYPES = frozenset({bool, int, str, NoneType})
+"""The types of result that need no conversion to or from JSON."""
+
 
 def result_to_json(result: Result) -> Any:
     """Return *result* as a JSON value. A Failure (error reply) becomes ``{"error": text}``."""
@@ -18,6 +22,8 @@ def result_to_json(result: Result) -> Any:
         case Failure(text=text):
             return {"error": text}
         case tuple():
+            if _SCALAR_TYPES.issuperset(map(type, result)):
+                return list(result)
             return [result_to_json(item) for item in result]
         case _:
             return result
@@ -37,6 +43,8 @@ def result_from_json(value: Any, *, depth: int = RESULT_DEPTH_MAX + 1) -> Result
         case {"error": str(text)} if len(value) == 1:
             return Failure(text)
         case list() if depth > 0:
+            if _SCALAR_TYPES.issuperset(map(type, value)):
+                return tuple(value)
             return tuple(result_from_json(item, depth=depth - 1) for item in value)
         case bool() | int() | str() | None:
             return value
