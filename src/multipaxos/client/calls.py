@@ -119,12 +119,12 @@ def match_result_type(outcome: Outcome, command: Sequence[Argument]) -> Outcome:
 def chosen_or_raise(outcome: Outcome) -> Chosen:
     """Return *outcome* if its command was committed (Chosen) and succeeded; otherwise raise."""
     match outcome:
-        case Chosen(result=result) if result == RESULT_TOO_LARGE:
-            raise UnknownOutcomeError(RESULT_LOST)
-        case Chosen(result=Failure(text=text)):
+        case Chosen() if not isinstance(outcome.result, Failure):
+            return outcome
+        case Chosen(result=Failure(text=text)) if text != RESULT_TOO_LARGE.text:
             raise CommandError(text.removeprefix("ERR "))
         case Chosen():
-            return outcome
+            raise UnknownOutcomeError(RESULT_LOST)
         case Refused():
             raise refusal_to_error(outcome)
         case _:
