@@ -98,6 +98,16 @@ def test_coalesced_reads_are_one_read_with_a_bounded_reply() -> None:
     assert json.loads(results) == [text, text, {"error": RESEND_ALONE.text}]
 
 
+def test_short_results_of_coalesced_reads_are_all_sent() -> None:
+    server = ManualServer()
+    connection, transport = server.connect()
+
+    connection.dataReceived(batch_request(["GET", "a"], ["GET", "b"]))
+    server.answer(Chosen(link=9, result=("x", None)))
+
+    assert transport.take() == b'*2\r\n:9\r\n$10\r\n["x",null]\r\n'
+
+
 def test_a_failure_of_the_whole_request_is_passed_on() -> None:
     """For a retried request, the server may remember only that its commands ran."""
     server = ManualServer()

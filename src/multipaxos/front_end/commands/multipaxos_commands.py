@@ -369,6 +369,8 @@ def limit_batch_results(command: Command, result: Result) -> Result:
         return (RESEND_ALONE,) * len(pipelines.commands_of(command))
     if command[0] != READ_PIPELINE or not isinstance(result, tuple):
         return result
+    if resp.estimated_length(result) < BATCH_CHARACTERS_MAX:
+        return result  # Most batches fit, and one estimate is faster than one for each result.
     characters_left = BATCH_CHARACTERS_MAX
     results = []
     for command_result in result:
@@ -386,7 +388,9 @@ def _command_or_placeholder(command: Command, machine: StateMachine, now_ms: int
 
     If the command is invalid or cannot be part of a batch, return PLACEHOLDER_COMMAND.
     """
-    if not command or command[0] in RANDOM_COMMANDS or missing_value_error(machine, command):
+    if not command or command[0] in RANDOM_COMMANDS:
+        return PLACEHOLDER_COMMAND
+    if is_keyless(command) and missing_value_error(machine, command):
         return PLACEHOLDER_COMMAND
     if machine.refusal(command) is None:
         return command

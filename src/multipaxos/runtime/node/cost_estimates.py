@@ -137,7 +137,9 @@ def estimate_cost(
         )
         estimate = abandonable_context(lambda: stopwatch() > deadline).run(measure)
     state = replica.snapshot.value
-    characters = _element_characters(state, commands)
+    characters = 0
+    if not _COLLECTION_COMMANDS.isdisjoint(names):
+        characters += _element_characters(state, commands)
     if is_follower:
         characters += _fetched_characters(state, commands)
     cost = estimate.cost + SEND_COST_PER_CHARACTER * characters
