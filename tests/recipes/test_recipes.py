@@ -263,10 +263,12 @@ def test_a_caller_takes_several_permits_and_gives_back_the_newest(
 ) -> None:
     semaphore = AsyncSemaphore(simulation.program(), key="room", permits=2)
     run = partial(simulation.run, semaphore.store)
-    acquired = [run(partial(semaphore.acquire, timeout_seconds=0)) for _ in "abc"]
-    assert acquired == [True, True, False]
+    acquire = partial(semaphore.acquire, timeout_seconds=0)
+    assert run(acquire)
+    (newest_key,) = {"room/0", "room/1"}.difference(simulation.call("KEYS", "*"))
+    assert [run(acquire), run(acquire)] == [True, False]
 
-    simulation.call("DEL", "room/1")
+    simulation.call("DEL", newest_key)
 
     with pytest.raises(LockLostError, match="the permit was lost"):
         run(semaphore.release)
