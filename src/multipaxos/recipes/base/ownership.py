@@ -24,7 +24,7 @@ from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.base.recipe import KeyedRecipe, RecipeOptions, StoreOrSession
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.leasing.leases import HeldLease
-from multipaxos.recipes.leasing.wait_queue import Blocked, QueuedWaiter
+from multipaxos.recipes.leasing.wait_queue import Blocked
 from multipaxos.system.forking import check_for_fork, reset_after_fork
 
 M = TypeVar("M")
@@ -79,8 +79,9 @@ class AcquirableRecipe(KeyedRecipe, ABC):
     ) -> HeldLease | Blocked:
         """Try once to acquire a lease. On success, remove *queue_entry* from the wait queue."""
 
+    @abstractmethod
     def _wait_in_queue(self, call: RecipeCall) -> Awaitable[HeldLease | None]:
-        return QueuedWaiter(self.leases, self.key, self._attempt, call).wait()
+        """Make attempts until one succeeds; return None after the deadline."""
 
     def _assign_to_caller(
         self,

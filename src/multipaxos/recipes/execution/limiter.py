@@ -42,6 +42,11 @@ class ConcurrencyLimiter:
         # Reentrant, because garbage collection of an abandoned call may release a permit.
         self._lock = threading.RLock()
 
+    @property
+    def has_waiters(self) -> bool:
+        """Whether any caller is waiting to be admitted."""
+        return bool(self._waiting)
+
     def request_permit(self) -> EventLike:
         """
         Return a permit: an event that is set once the caller is admitted.

@@ -1,0 +1,87 @@
+"""Tests that callers who need not wait for each other send few more commands than a lone caller."""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+import pytest
+from tests.recipes.simulation import RecipeSimulation
+
+from multipaxos.recipes import AsyncLock, AsyncReadLock, AsyncSemaphore
+
+CALLERS = 16
+ROUNDS = 5
+
+
+def commands_per_hold(simulation: RecipeSimulation, recipes: Sequence[Any]) -> float:
+    """Let all *recipes* be acquired and released at once, for several rounds."""
+
+    async def repeat(recipe: Any) -> None:
+        for _ in range(ROUNDS):
+            async with recipe:
+                pass
+
+    with simulation.record_commands() as commands:
+        calls = [simulation.start(recipe.store, partial(repeat, recipe)) for recipe in recipes]
+        for call in calls:
+            simulation.wait_for_result(call)
+    return len(commands) / (ROUNDS * len(recipes))
+
+
+def test_callers_do_not_queue_for_a_semaphore_that_has_enough_permits(
+    simulation: RecipeSimulation,
+) -> None:
+    """A lone caller sends four commands."""
+    semaphores = [
+        AsyncSemaphore(simulation.program(), key="k", permits=100) for _ in range(CALLERS)
+    ]
+
+    assert commands_per_hold(simulation, semaphores) < 5
+
+
+@pytest.mark.parametrize("free_count, is_acquired", [(3, False), (4, True)])
+def test_a_newcomer_passes_the_waiters_only_if_permits_remain_for_them(
+    simulation: RecipeSimulation, free_count: int, is_acquired: bool
+) -> None:
+    holder, *waiters, newcomer = (
+        AsyncSemaphore(simulation.program(), key="k", permits=5) for _ in range(4)
+    )
+    for _ in range(5):
+        simulation.run(holder.store, holder.acquire)
+    for waiter in waiters:
+        simulation.start(waiter.store, waiter.acquire)
+        simulation.wait(0.2)
+        waiter.store.die()  # It keeps its place for a lease.
+    simulation.call("DEL", *(f"k/{number}" for number in range(free_count)))
+
+    acquire = partial(newcomer.acquire, timeout_seconds=1)
+
+    assert simulation.run(newcomer.store, acquire) is is_acquired
+    assert simulation.call("EXISTS", "k/0", "k/1") == 0
+
+
+def test_the_readers_of_one_program_do_not_collide(simulation: RecipeSimulation) -> None:
+    """Each sends a lone reader's four commands, and one to find the other readers."""
+    program = simulation.program()
+    readers = [AsyncReadLock(program, key="k") for _ in range(CALLERS)]
+
+    assert commands_per_hold(simulation, readers) <= 5
+
+
+def test_a_writer_gets_the_lock_from_a_program_whose_readers_never_pause(
+    simulation: RecipeSimulation,
+) -> None:
+    program = simulation.program()
+    reader = AsyncReadLock(program, key="k")
+    writer = AsyncLock(simulation.program(), key="k")
+
+    async def read_for_ever() -> None:
+        while True:
+            async with reader:
+                await program.sleep(0.1)
+
+    for _ in range(CALLERS):
+        simulation.start(program, read_for_ever)
+    simulation.wait(0.5)
+
+    assert simulation.run(writer.store, partial(writer.acquire, timeout_seconds=2))
