@@ -11,6 +11,7 @@ from decimal import Decimal
 from enum import Enum
 from math import inf
 from pathlib import PurePosixPath
+from random import Random
 from threading import Thread
 from typing import Annotated, Any, NamedTuple
 
@@ -416,3 +417,27 @@ def test_a_call_that_could_not_be_awaited_is_refused():
     run_in_virtual_time(main())
     with pytest.raises(TypeError, match="need asyncio"):
         run_blocking(counts.aget("n"))
+
+
+@pytest.mark.parametrize("value_type", [None, int])
+def test_popitem_does_not_follow_a_rival_from_key_to_key(store, monkeypatch, value_type):
+    jobs = ReplicatedDict(store, "jobs/", type=value_type)
+    jobs.update({f"{number:02}": number for number in range(100)})
+    tried_keys = []
+    pop = jobs.pop
+
+    def pop_after_rival(key):
+        if not tried_keys:
+            store.delete(*(f"jobs/{number:02}" for number in range(50)))
+        tried_keys.append(key)
+        return pop(key)
+
+    monkeypatch.setattr(jobs, "pop", pop_after_rival)
+    monkeypatch.setattr(mapping, "Random", lambda: Random(0))
+
+    key, value = jobs.popitem()
+
+    assert int(key) == value >= 50
+    assert tried_keys[0] == "00"
+    assert len(set(tried_keys)) < 10
+    assert len(jobs) == 49

@@ -14,6 +14,8 @@ from collections.abc import (
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
+from itertools import islice
+from random import Random
 from typing import Any, Generic, overload
 
 from typing_extensions import TypeVar, override
@@ -342,7 +344,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     @override
     def popitem(self) -> tuple[str, V]:
         """Remove and return some item; only one caller gets it."""
-        for key in self:
+        for key in _first_then_shuffled(iter(self)):
             with suppress(KeyError):
                 return key, self.pop(key)
         raise KeyError("the dict is empty")
@@ -454,6 +456,14 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
                 f"the key {key!r} is reserved, since it ends with {RESERVATION_SUFFIX!r}"
             )
         return full_key
+
+
+def _first_then_shuffled(keys: Iterator[str]) -> Iterator[str]:
+    """Yield *keys* so that callers who have collided on the first key try different keys next."""
+    yield from islice(keys, 1)
+    other_keys = [*keys]
+    Random().shuffle(other_keys)
+    yield from other_keys
 
 
 def _conflict_error(full_key: str) -> RefusedError:
