@@ -138,7 +138,8 @@ def test_a_queued_call_does_not_time_out_while_the_cluster_responds(
     program.timeout_seconds = 0.1
     queue = AsyncQueue(program, key="q")
 
-    calls = [simulation.start(program, partial(queue.put, "work")) for _ in range(40)]
+    # The items are so long that they share no request.
+    calls = [simulation.start(program, partial(queue.put, 9000 * "x")) for _ in range(40)]
 
     assert len(set(map(simulation.wait_for_result, calls))) == 40
     assert simulation.now - started_at > 0.2

@@ -9,7 +9,7 @@ import pytest
 from tests.recipes.simulation import RecipeSimulation
 
 from multipaxos.chain.links import Chosen, Outcome
-from multipaxos.client import CommandError
+from multipaxos.client import ClientError, CommandError, NotReachableError, UnknownOutcomeError
 from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 from multipaxos.recipes import AsyncQueue, AsyncSession
 from multipaxos.recipes.queueing import claiming
@@ -55,7 +55,7 @@ def test_items_come_in_order_with_rising_tokens(simulation):
     assert [item.token for item in items] == sorted({item.token for item in items})
 
 
-def test_concurrent_puts_take_one_request_each(simulation):
+def test_the_concurrent_puts_of_many_stores_never_conflict(simulation):
     queues = [new_queue(simulation) for _ in range(8)]
 
     with simulation.record_commands() as requests:
@@ -63,6 +63,41 @@ def test_concurrent_puts_take_one_request_each(simulation):
         numbers = {*map(simulation.wait_for_result, calls)}
 
     assert len(numbers) == len(requests) == 8
+
+
+@pytest.mark.parametrize("size, request_count", [(1, 2), (5000, 7)])
+def test_the_concurrent_puts_of_one_store_share_requests_and_stay_in_order(
+    simulation, size, request_count
+):
+    queue = new_queue(simulation)
+    texts = [letter * size for letter in "abcdefghijklmnopq"]
+
+    with simulation.record_commands() as requests:
+        for call in [simulation.start(queue.store, partial(queue.put, text)) for text in texts]:
+            simulation.wait_for_result(call)
+
+    assert (len(requests), drain(simulation, queue)) == (request_count, texts)
+
+
+def test_in_an_outage_each_put_says_whether_it_may_have_been_sent(simulation):
+    queue = new_queue(simulation)
+    errors = {}
+
+    async def try_to_put(text):
+        with pytest.raises(ClientError) as caught:
+            await queue.put(text)
+        errors[text] = caught.type
+
+    with simulation.outage():
+        for text in "abcdefgh":
+            simulation.start(queue.store, partial(try_to_put, 5000 * text))
+            simulation.wait(0.3)
+        simulation.wait(5)
+    simulation.wait(5)
+
+    unknown = {text for text, error in errors.items() if error is UnknownOutcomeError}
+    assert (len(errors), {*errors.values()}) == (8, {UnknownOutcomeError, NotReachableError})
+    assert {*drain(simulation, queue)} <= unknown
 
 
 def test_each_waiting_worker_gets_a_new_item_promptly(simulation):

@@ -23,7 +23,6 @@ from multipaxos.client.atomic.attempt import Addition, current_attempt
 from multipaxos.client.calls import to_strings
 from multipaxos.client.codecs.typed import TypedCodec
 from multipaxos.client.transport.backend import blocking, run_blocking
-from multipaxos.machines.pipelines import expect_result
 from multipaxos.recipes.base.recipe import RecipeOptions, StoreOrSession
 from multipaxos.recipes.base.worker import WorkerRecipe, check_count, check_job
 from multipaxos.recipes.execution.calls import RecipeCall
@@ -32,7 +31,9 @@ from multipaxos.recipes.queueing.claiming import Claim, Claimer
 from multipaxos.recipes.queueing.item import Item, ReferenceTracker
 from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
 from multipaxos.recipes.queueing.length import count_unfinished
+from multipaxos.recipes.queueing.putting import PutBatcher
 from multipaxos.recipes.queueing.worker import QueueWorker
+from multipaxos.system.forking import check_for_fork
 
 RETRY_FACTOR = 3
 """Each pause between attempts is this many times as long as the one before."""
@@ -103,12 +104,9 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
         return text
 
     async def _add_now(self, number: int, addition: Addition) -> int:
-        has_right_type = expect_result(addition.type_check, ())
-        with self._new_call() as call:
-            # An unknown outcome is left to the caller: a retry could add the item twice.
-            reply = await call.transact({}, *addition.commands, conditions=[has_right_type])
-        if reply.result is None:
-            raise addition.wrong_type_error()
+        check_for_fork()
+        batcher = self.runner.shared_object(addition.type_check, partial(PutBatcher, self.runner))
+        await batcher.put(addition)
         return number
 
     # -- taking ------------------------------------------------------------------------------------

@@ -1,5 +1,5 @@
 """
-A fair wait queue on the servers, for contenders for a lock, a semaphore or a work item.
+A fair wait queue on the servers, for contenders for a lock or a semaphore.
 
 The key ``<key>#line`` lists the waiters in order of arrival. Each holds a queue entry, a key that
 vanishes when the waiter leaves or dies. A waiter watches only its predecessor's entry, so a release
@@ -94,9 +94,6 @@ def queue_entry_key(key: str, name: str) -> str:
 class QueuedWaiter(Generic[A]):
     """One contender in the wait queue for *key*."""
 
-    _allows_parallel_attempts = False
-    """Whether a subclass also lets waiters behind the first try to acquire the resource."""
-
     def __init__(self, leases: LeaseSet, key: str, attempt: Attempt[A], call: RecipeCall) -> None:
         self._leases = leases
         self._key = key
@@ -167,16 +164,12 @@ class QueuedWaiter(Generic[A]):
             return await self._attempt_or_enqueue()
         self._predecessors = present[:-1]
         if self._predecessors:
-            return await self._attempt_behind_predecessors(link)
+            return self._blocked_by_predecessor(link)
         return await self._attempt_at_front(self._queue_entry)
 
     async def _try_fast_path(self) -> A | Blocked | None:
         """Acquire or enqueue with fewer requests, if a subclass can; otherwise return None."""
         return None
-
-    async def _attempt_behind_predecessors(self, link: int) -> A | Blocked:
-        """Handle having other waiters ahead, as of *link*. Waits for them by default."""
-        return self._blocked_by_predecessor(link)
 
     async def _attempt_or_enqueue(self) -> A | Blocked:
         """Make an attempt if nobody waits. Otherwise, or if it is blocked, join the queue."""
@@ -191,15 +184,11 @@ class QueuedWaiter(Generic[A]):
             link, self._predecessors = await self._find_live_waiters(queued_names)
         if not self._predecessors:
             result = await self._attempt(self._call, None)
-        elif self._call.deadline.has_passed:
-            result = await self._attempt_behind_predecessors(link)
         else:
             result = self._blocked_by_predecessor(link)
         if not isinstance(result, Blocked):
             return result
-        if self._call.deadline.has_passed and (
-            result.observed_values or not self._allows_parallel_attempts
-        ):
+        if self._call.deadline.has_passed:
             return result  # Outside the queue, a lost race is retried even after the deadline.
         return await self._enqueue_after_attempt(result, link)
 
@@ -211,7 +200,7 @@ class QueuedWaiter(Generic[A]):
         if self._queue_entry is None or (is_first and not self._predecessors):
             return blocked
         if self._predecessors:
-            return await self._attempt_behind_predecessors(link)
+            return self._blocked_by_predecessor(link)
         return Blocked()
 
     async def _enqueue(self) -> A | Blocked | None:

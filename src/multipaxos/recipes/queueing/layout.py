@@ -118,7 +118,7 @@ class QueueLayout:
         return lease_key.removeprefix(self.lease(""))
 
     def add(self, record: Record, *, is_delayed: bool) -> tuple[Command, ...]:
-        """Return the commands that add a new item. A full store refuses them."""
+        """Return the commands that add a new item, the last of which wakes the workers."""
         wake = ("SET", self.wake, f"{NEW_ITEM_PREFIX}{record.number}", "PX", WAKE_TTL_MS)
         if is_delayed:
             return *self.delay(record), wake
