@@ -73,7 +73,7 @@ def test_a_backlog_takes_far_fewer_writes_than_jobs(simulation):
         simulation.wait(1)
 
     assert sorted(workers[0].ended + workers[1].ended) == sorted(f"job-{n}" for n in range(320))
-    assert len(requests) < 60
+    assert len(requests) < 40
 
 
 def test_a_worker_claims_only_what_it_can_start_and_a_long_job_runs_once(simulation, producer):
@@ -233,7 +233,7 @@ def test_a_job_that_ends_in_or_after_an_outage_is_finished(simulation, producer,
 
     assert worker.began == [("sleep 3", 1), ("sleep 12", 1), ("later", 1)]
     assert simulation.call("KEYS", "*") == ()
-    assert "cannot finish items, and will retry" in caplog.text
+    assert "the queue 'q' has failed, and will retry" in caplog.text
 
 
 def test_a_worker_that_was_cut_off_finishes_only_what_nobody_has_taken(
@@ -284,7 +284,7 @@ def test_a_retry_is_recorded_once_although_its_answer_was_lost(simulation, produ
 
 
 def test_an_ending_that_is_refused_holds_up_no_other(simulation, producer, monkeypatch):
-    put(simulation, producer, "raise 1", "a", "b")
+    put(simulation, producer, "raise 1", *"abcd")
     worker = Worker(simulation, 3)
 
     async def refuse_delays(command, send):
@@ -294,7 +294,9 @@ def test_an_ending_that_is_refused_holds_up_no_other(simulation, producer, monke
     simulation.wait(2)
 
     assert simulation.run(producer.store, producer.length) == 1
-    worker.stop()
+    assert worker.began.count(("raise 1", 1)) == 1
+    simulation.wait(10)
+    assert worker.began.count(("raise 1", 1)) == 2
 
 
 def test_a_full_store_refuses_puts_and_lets_jobs_end_in_every_way(simulation, producer):

@@ -27,6 +27,7 @@ from multipaxos.recipes.base.recipe import RecipeOptions, StoreOrSession
 from multipaxos.recipes.base.worker import WorkerRecipe, check_count, check_job
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
+from multipaxos.recipes.leasing.wait_queue import Blocked
 from multipaxos.recipes.queueing.claiming import Claim, Claimer
 from multipaxos.recipes.queueing.item import Item, ReferenceTracker
 from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
@@ -115,21 +116,25 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
         # A session, as in ZooKeeper, keeps all of its leases alive itself.
         auto_renews = self.session is None
         claimer = Claimer(self.layout, self.leases, auto_renews=auto_renews, on_lost=self.on_lost)
-        result = await claimer.try_to_claim(1, call)
-        if isinstance(result, Claim):
-            return result
-        if result.observed_values and call.deadline.has_passed:
-            return None
-        # One caller of a store watches an empty queue, so that a new item does not wake them all.
         runner = self.runner
-        limiter = runner.shared_object(self.layout, lambda: ConcurrencyLimiter(1, runner.new_event))
-        permit = limiter.request_permit()
+        # One caller of a store watches an empty queue, so that a new item does not wake them all.
+        turns = runner.shared_object(self.layout, lambda: ConcurrencyLimiter(1, runner.new_event))
+        turn = None
         try:
-            if result.observed_values and not permit.is_set():
-                await call.wait(permit, call.deadline.seconds_left)
-            return await claimer.wait_for_claim(lambda: 1, call)
+            while isinstance(result := await claimer.try_to_claim(1, call), Blocked):
+                if not result.observed_values:
+                    continue  # Another worker was quicker.
+                if call.deadline.has_passed:
+                    return None
+                turn = turn or turns.request_permit()
+                if turn.is_set():
+                    await claimer.wait(result, call)
+                else:
+                    await call.wait(turn, call.deadline.seconds_left)
+            return result
         finally:
-            limiter.release_permit(permit)
+            if turn is not None:
+                turns.release_permit(turn)
 
     def make_item(self, record: Record, claim: Claim) -> Item:
         """Return the item for *record*, which *claim* holds."""
@@ -152,7 +157,7 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
 
     @override
     async def _work_or_wait(self, worker: QueueWorker) -> None:
-        await worker.claim_and_start_jobs()
+        await worker.work_or_wait()
 
     @override
     async def _wind_down(self, worker: QueueWorker) -> None:

@@ -15,6 +15,7 @@ FIRST_SEED_BY_BUG = {
     "expiry-moved": 5,
     "forgotten-acceptance": 4,
     "grant-despite-promise": 74,
+    "group-read-as-read": 4,
     "guessed-value": 42,
     "half-is-enough": 6,
     "hearing-is-health": 2,
@@ -29,6 +30,7 @@ FIRST_SEED_BY_BUG = {
     "old-quorum-renews": 7,
     "own-value": 4,
     "patient-by-the-clock": 5,
+    "pop-after-timeout": 1,
     "pop-for-nobody": 12,
     "pop-from-own-state": 1,
     "read-behind-the-time": 7,
@@ -40,6 +42,7 @@ FIRST_SEED_BY_BUG = {
     "stale-last-id": 18,
     "void-vote-kept": 2,
     "vouch-after-lost-disk": 54,
+    "watch-unchecked": 1,
 }
 """
 By bug name, a seed that has exposed the bug with the bug's default simulator arguments.

@@ -58,7 +58,7 @@ class ChangeWaiter:
     def __init__(self, call: RecipeCall, *, poll_seconds: float) -> None:
         self._call = call
         self._poll_seconds = poll_seconds
-        self._last_wakeup_link = 0
+        self.last_wakeup_link = 0
         """The link of the last change that ended a wait."""
 
     async def wait(self, blocked: Blocked, deadline: Deadline) -> None:
@@ -66,7 +66,7 @@ class ChangeWaiter:
         if not blocked.observed_values:
             return
         # A read may precede writes in its own link, so the watch must include that link.
-        link = max(blocked.link, self._last_wakeup_link + 1)
+        link = max(blocked.link, self.last_wakeup_link + 1)
         prefix = common_prefix(blocked.observed_values)
         if len(blocked.observed_values) == 1 and prefix:
             self._call.watch(link, key=prefix)
@@ -77,7 +77,7 @@ class ChangeWaiter:
             observed_value = blocked.observed_values.get(change.key or "", change.value)
             # ``missed`` means that the watch has skipped some changes.
             if change.missed or observed_value != change.value:
-                self._last_wakeup_link = change.link
+                self.last_wakeup_link = change.link
                 return
 
 

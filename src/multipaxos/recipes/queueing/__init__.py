@@ -6,7 +6,7 @@ delayed, or the list of a *claim*. A claim is the items that one worker has take
 together with a lease. Each move between lists is atomic, so no item is lost, and no two claims
 share an item. A claim whose lease has run out is *abandoned*, and other workers take its items.
 
-Reading order: ``layout`` (the keys), ``putting``, ``claiming`` (taking items), ``worker`` (running
-jobs), ``settling`` (recording how they have ended) and ``length``. ``inspection`` serves operators,
-and ``old_items`` is a migration.
+Reading order: ``layout`` (the keys), ``putting``, ``claiming`` (taking items), ``worker`` with
+``slots`` (running jobs), ``settling`` (recording how they have ended) and ``length``.
+``inspection`` serves operators, and ``old_items`` is a migration.
 """

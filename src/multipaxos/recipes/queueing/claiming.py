@@ -6,7 +6,7 @@ that it *surveys* the queue: it promotes the delayed items that are due, and loo
 claims. An idle worker then watches the wake key and the leases of all claims.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import NamedTuple
@@ -45,10 +45,10 @@ class Claim:
 
 
 class _Source(NamedTuple):
-    """A list from which to take up to *count* items for the claim *name*."""
+    """A list from which to take up to *item_count* items for the claim *name*."""
 
     key: str
-    count: int  # type: ignore[assignment]
+    item_count: int
     name: ClaimName
     conditions: Sequence[Command] = ()
     commands: Sequence[Command] = ()
@@ -72,25 +72,24 @@ class Claimer:
         self._next_survey_at = -inf
         self._next_due_ms = inf
         """When the first delayed item is due."""
+        self._last_wakeup_link = 0
 
-    async def wait_for_claim(self, count: Callable[[], int], call: RecipeCall) -> Claim | None:
-        """Claim up to ``count()`` items as soon as there are any; None at the call's deadline."""
+    @property
+    def knows_waiting_items(self) -> bool:
+        """Whether :meth:`claim_waiting_items` may be called without another survey."""
+        return self._waiting_count > 0 and self._runner.now() < self._next_survey_at
+
+    async def wait(self, blocked: Blocked, call: RecipeCall) -> None:
+        """Return once a claim that was *blocked* may succeed, or at the deadline of *call*."""
         waiter = ChangeWaiter(call, poll_seconds=SLEEP_SECONDS_MAX)
-        while not call.is_cancelled:
-            result = await self.try_to_claim(count(), call)
-            if isinstance(result, Claim):
-                return result
-            if result.observed_values and call.deadline.has_passed:
-                break
-            seconds_until_due = self._next_due_ms / 1000 - self._runner.time_of_day()
-            await waiter.wait(result, call.deadline.capped_at(seconds_until_due))
-        return None
+        waiter.last_wakeup_link = self._last_wakeup_link
+        seconds_until_due = self._next_due_ms / 1000 - self._runner.time_of_day()
+        await waiter.wait(blocked, call.deadline.capped_at(seconds_until_due))
+        self._last_wakeup_link = waiter.last_wakeup_link
 
     async def try_to_claim(self, count: int, call: RecipeCall) -> Claim | Blocked:
-        """Claim up to *count* items, or say what must change before there can be any."""
+        """Survey the queue. Claim up to *count* items, or say what must change first."""
         count = min(count, CLAIM_ITEMS_MAX)
-        if self._waiting_count and self._runner.now() < self._next_survey_at:
-            return await self._claim_waiting_items(count, call)
         layout = self._layout
         old_items = OldItems(layout, call)
         link, (self._waiting_count, first_delayed, claims, old_bounds) = await call.read_all(
@@ -110,7 +109,7 @@ class Claimer:
         if self._waiting_count:
             if old_values is not None and self._next_due_ms > self._now_ms():
                 self._next_survey_at = self._runner.now() + SURVEY_INTERVAL_SECONDS
-            return await self._claim_waiting_items(count, call)
+            return await self.claim_waiting_items(count, call)
         if old_values is None:
             return Blocked()
         lease_keys = (layout.lease(name.serialized) for name in lease_values)
@@ -141,10 +140,9 @@ class Claimer:
         return dict(zip(names, values, strict=True))
 
     def _may_take_over(self, name: ClaimName) -> bool:
-        own_claims = self.own_claims.copy()
-        runs_suspect = any(own.deaths >= SUSPECT_DEATHS for own in own_claims)
+        runs_suspect = any(own.deaths >= SUSPECT_DEATHS for own in self.own_claims)
         is_suspect = name.deaths + 1 >= SUSPECT_DEATHS
-        return name not in own_claims and not (is_suspect and runs_suspect)
+        return name not in self.own_claims and not (is_suspect and runs_suspect)
 
     async def _take_over(self, name: ClaimName, count: int, call: RecipeCall) -> Claim | Blocked:
         """Claim items of the claim *name*, which has no lease. It may also have ended just now."""
@@ -164,10 +162,19 @@ class Claimer:
         commands = [delist] if count == length else []
         return await self._claim(_Source(key, count, new_name, [has_no_lease], commands), call)
 
-    async def _claim_waiting_items(self, count: int, call: RecipeCall) -> Claim | Blocked:
+    async def claim_waiting_items(
+        self,
+        count: int,
+        call: RecipeCall,
+        *,
+        conditions: Sequence[Command] = (),
+        commands: Sequence[Command] = (),
+    ) -> Claim | Blocked:
+        """Claim up to *count* items, in a write that also has these *conditions* and *commands*."""
         name = ClaimName(int(1e6 * self._runner.time_of_day()), 0, self._runner.new_id())
-        count = min(count, self._waiting_count)
-        return await self._claim(_Source(self._layout.waiting, count, name), call)
+        count = min(count, self._waiting_count, CLAIM_ITEMS_MAX)
+        source = _Source(self._layout.waiting, count, name, conditions, commands)
+        return await self._claim(source, call)
 
     async def _claim(self, source: _Source, call: RecipeCall) -> Claim | Blocked:
         layout = self._layout
@@ -177,23 +184,22 @@ class Claimer:
             layout.lease(name), auto_renews=self._auto_renews, on_lost=self._on_lost
         )
         # A release returns the items, for example if the outcome of this write stays unknown.
-        returns = [("LMOVE", claimed, layout.waiting, "RIGHT", "LEFT")] * source.count
+        returns = [("LMOVE", claimed, layout.waiting, "RIGHT", "LEFT")] * source.item_count
         lease.release_commands = (*returns, *layout.end_claim(name))
         self._waiting_count = 0
         reply = await self._leases.acquire(
             lease,
             {},
-            *[("LMOVE", source.key, claimed, "LEFT", "RIGHT")] * source.count,
+            *[("LMOVE", source.key, claimed, "LEFT", "RIGHT")] * source.item_count,
+            ("LLEN", layout.waiting),
             ("SADD", layout.claims, name),
             *source.commands,
-            ("LLEN", layout.waiting),
             conditions=[expect_result(("EXISTS", source.key), 1), *source.conditions],
             call=call,
         )
         if reply is None:
             return Blocked()
-        self._waiting_count = reply.result[-1]
-        moved = reply.result[: source.count]
+        *moved, self._waiting_count = reply.result[: source.item_count + 1]
         return Claim(source.name, lease, [stored for stored in moved if stored is not None])
 
     def _now_ms(self) -> int:

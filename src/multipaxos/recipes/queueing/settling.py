@@ -27,51 +27,52 @@ class Ending(NamedTuple):
     commands: Sequence[Command] = ()
 
 
+class Settlement:
+    """The *conditions* and *commands* that remove the items of *endings* from their claims."""
+
+    def __init__(self, endings: Sequence[Ending], layout: QueueLayout, leases: LeaseSet) -> None:
+        self.gone: list[Ending] = []
+        """The endings whose items have left their claims already."""
+        self.endings_by_claim: dict[Claim, list[Ending]] = defaultdict(list)
+        for ending in endings:
+            if ending.stored_record in ending.claim.stored_records:
+                self.endings_by_claim[ending.claim].append(ending)
+            else:
+                self.gone.append(ending)
+        self.conditions: list[Command] = []
+        self.commands: list[Command] = []
+        additions: list[Command] = []
+        for claim, own_endings in self.endings_by_claim.items():
+            name = claim.name.serialized
+            key = layout.claimed(name)
+            self.conditions.append(expect_result(("LLEN", key), len(claim.stored_records)))
+            if len(own_endings) == len(claim.stored_records):
+                leases.forget(claim.lease)  # A renewal would take the deleted lease for lost.
+                self.commands += layout.end_claim(name)
+            else:
+                self.commands += [("LREM", key, "1", each.stored_record) for each in own_endings]
+            additions += [command for each in own_endings for command in each.commands]
+        if additions:
+            self.commands += [*additions, layout.wake_workers(leases.runner.new_id())]
+
+    def confirm(self) -> None:
+        """Note that the commands have been applied."""
+        for claim, endings in self.endings_by_claim.items():
+            for ending in endings:
+                claim.stored_records.remove(ending.stored_record)
+
+
 async def settle(
     endings: Sequence[Ending], layout: QueueLayout, leases: LeaseSet, call: RecipeCall
 ) -> list[Ending]:
-    """Remove the items of *endings* from their claims; return those that had left already."""
-    while True:
-        endings_by_claim: dict[Claim, list[Ending]] = defaultdict(list)
-        gone = []
-        for ending in endings:
-            if ending.stored_record in ending.claim.stored_records:
-                endings_by_claim[ending.claim].append(ending)
-            else:
-                gone.append(ending)
-        if not endings_by_claim or await _write(endings_by_claim, layout, leases, call):
-            return gone
-        for claim in endings_by_claim:
+    """Record *endings* with a write of their own; return those whose items had gone."""
+    while (settlement := Settlement(endings, layout, leases)).commands:
+        reply = await call.transact({}, *settlement.commands, conditions=settlement.conditions)
+        if reply.result is not None:
+            settlement.confirm()
+            break
+        for claim in settlement.endings_by_claim:
             key = layout.claimed(claim.name.serialized)
             _, stored_records = await call.execute("LRANGE", key, "0", "-1")
             claim.stored_records = [*stored_records]
-
-
-async def _write(
-    endings_by_claim: dict[Claim, list[Ending]],
-    layout: QueueLayout,
-    leases: LeaseSet,
-    call: RecipeCall,
-) -> bool:
-    conditions: list[Command] = []
-    removals: list[Command] = []
-    additions: list[Command] = []
-    for claim, endings in endings_by_claim.items():
-        name = claim.name.serialized
-        key = layout.claimed(name)
-        conditions.append(expect_result(("LLEN", key), len(claim.stored_records)))
-        if len(endings) == len(claim.stored_records):
-            leases.forget(claim.lease)  # A renewal would take the deleted lease for lost.
-            removals += layout.end_claim(name)
-        else:
-            removals += [("LREM", key, "1", ending.stored_record) for ending in endings]
-        additions += [command for ending in endings for command in ending.commands]
-    if additions:
-        additions.append(layout.wake_workers(leases.runner.new_id()))
-    reply = await call.transact({}, *removals, *additions, conditions=conditions)
-    if reply.result is None:
-        return False
-    for claim, endings in endings_by_claim.items():
-        for ending in endings:
-            claim.stored_records.remove(ending.stored_record)
-    return True
+    return settlement.gone

@@ -1,12 +1,11 @@
 """
 The worker of ``Queue.start``. It claims items for its free slots, and runs a job for each.
 
-One loop claims, and another records the ends of the jobs. Whatever becomes ready while a loop is
-writing shares its next write, so many slots need few more writes than one.
+While items are waiting, one write records the jobs that have ended, and claims an item for each
+free slot. So many slots need few more writes than one.
 """
 
-from collections import deque
-from collections.abc import Callable
+from collections import Counter
 from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
@@ -14,17 +13,18 @@ from typing import Protocol
 
 from typing_extensions import override
 
-from multipaxos.client.errors import ClosedError
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.base.worker import ERROR_BACKOFF_SECONDS, Worker, is_caused_by_exit
 from multipaxos.recipes.execution.callbacks import log_callback_errors, summarize_error
-from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner, is_refusal, log
+from multipaxos.recipes.execution.calls import RecipeCall, is_outage, log, none_if_refused
 from multipaxos.recipes.leasing.leases import LeaseSet, OnLost
+from multipaxos.recipes.leasing.wait_queue import Blocked
 from multipaxos.recipes.queueing.claiming import Claim, Claimer
 from multipaxos.recipes.queueing.item import Item
 from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
-from multipaxos.recipes.queueing.settling import Ending, settle
+from multipaxos.recipes.queueing.settling import Ending, Settlement, settle
+from multipaxos.recipes.queueing.slots import Condition, SlotPool
 
 DEATHS_MAX = 5
 """An item has failed once its worker has died this often."""
@@ -52,24 +52,6 @@ class WorkerQueue(Protocol):
         """Report that *item* is about to be kept as failed."""
 
 
-class _Condition:
-    """Lets one thread or task wait for something that others change."""
-
-    def __init__(self, runner: RecipeRunner) -> None:
-        self._runner = runner
-        self._event = runner.new_event()
-
-    def notify(self) -> None:
-        self._event.set()
-
-    async def wait_until(self, predicate: Callable[[], object]) -> None:
-        while True:
-            self._event = self._runner.new_event()  # Before the test, so that no change is missed.
-            if predicate():
-                return
-            await self._runner.wait_for(self._event, inf)
-
-
 @dataclass(eq=False, kw_only=True)
 class QueueWorker(Worker):
     """Runs up to *concurrency* jobs at a time, for the items of *queue*."""
@@ -83,69 +65,90 @@ class QueueWorker(Worker):
         queue = self.queue
         self._layout = queue.layout
         self._claimer = Claimer(queue.layout, queue.leases, auto_renews=True, on_lost=queue.on_lost)
-        self._running: set[object] = set()
-        """One object for each job that is running."""
-        self._endings: deque[Ending] = deque()
+        self._slots = SlotPool(self.runner, self.threads_or_tasks, self._note_free_slot)
+        self._slot_is_free = Condition(self.runner)
+        self._endings: list[Ending] = []
         """The ends of the jobs that are not recorded yet."""
-        self._is_recording = False
-        self._give_up_at = inf
-        """Set once the last job has ended: how long ``stop`` waits for an outage to end."""
-        self._slots = _Condition(self.runner)
-        self._news_for_recorder = _Condition(self.runner)
+        self._open_jobs: Counter[Claim] = Counter()
+        """How many jobs of each claim are running, or among those endings."""
 
-    # -- claiming ----------------------------------------------------------------------------------
+    # -- the loop ----------------------------------------------------------------------------------
 
-    async def claim_and_start_jobs(self) -> None:
-        """Wait for a free slot and for items, and start their jobs."""
-        if not self._is_recording:
-            self.runner.new_job(self._record_until_wound_down).start()
-            self._is_recording = True
-        await self._slots.wait_until(self._count_free_slots)
-        with RecipeCall(self.runner, self.runner.call_limiter) as call:
-            self.call = call
-            if self.should_stop:
-                return
-            claim = await self._claimer.wait_for_claim(self._count_free_slots, call)
-        if claim is not None:
-            self._claimer.own_claims.add(claim.name)
-            self._start_jobs(claim)
-            self.errors.forget()
+    async def work_or_wait(self) -> None:
+        """Once a slot is free, record what has ended. Then start jobs, or wait for a change."""
+        await self._slot_is_free.wait_until(self._count_free_slots)
+        if self.should_stop:
+            return
+        with self._new_call() as call:
+            if self._claimer.knows_waiting_items:
+                result = await self._record_and_claim(call)
+            else:
+                await self._record_endings(call)
+                result = await self._claimer.try_to_claim(self._count_free_slots(), call)
+        if isinstance(result, Claim):
+            self._start_jobs(result)
+        else:
+            await self._wait_while_blocked(result)
+        self.errors.forget()
 
     async def wind_down(self) -> None:
-        """Wait until the running jobs have ended, and that is recorded."""
-        await self._slots.wait_until(lambda: not self._running)
-        self._give_up_at = self.runner.now() + self.queue.leases.lease_seconds
-        self._news_for_recorder.notify()
-        await self._slots.wait_until(lambda: not self._is_recording)
+        """Wait for the running jobs and record them. After the last, wait a lease for an outage."""
+        give_up_at = inf
+        while self._slots.busy_count or self._endings:
+            await self._slot_is_free.wait_until(lambda: self._endings or not self._slots.busy_count)
+            if not self._slots.busy_count:
+                give_up_at = min(give_up_at, self.runner.now() + self.queue.leases.lease_seconds)
+            with self._new_call() as call:
+                try:
+                    await self._record_endings(call)
+                except MultipaxosError as error:
+                    if is_outage(error) and self.runner.now() < give_up_at:
+                        await call.sleep(ERROR_BACKOFF_SECONDS)
+                    else:
+                        endings = [*self._endings]
+                        self._conclude(endings, unrecorded=endings)
+        self._slots.close()
+
+    async def _wait_while_blocked(self, blocked: Blocked) -> None:
+        with self._new_call() as call:
+            self.call = call  # The end of a job cancels it, and so does ``stop``.
+            if not (self._endings or self.should_stop):
+                await self._claimer.wait(blocked, call)
+        self.call = None
+
+    def _note_free_slot(self) -> None:
+        self._slot_is_free.notify()
+        if (call := self.call) is not None:
+            call.cancel()
 
     def _count_free_slots(self) -> int:
-        return self.concurrency - len(self._running)
+        return self.concurrency - self._slots.busy_count
+
+    def _new_call(self) -> RecipeCall:
+        return RecipeCall(self.runner, self.runner.call_limiter)
 
     # -- running a job -----------------------------------------------------------------------------
 
     def _start_jobs(self, claim: Claim) -> None:
+        self._claimer.own_claims.add(claim.name)
+        self._open_jobs[claim] = len(claim.stored_records)
         failure = None
-        for stored in [*claim.stored_records]:
-            slot = object()
-            self._running.add(slot)
+        for stored in claim.stored_records:
             try:
-                self.runner.new_job(partial(self._run_in_slot, slot, claim, stored)).start()
+                self._slots.start(partial(self._run_in_slot, claim, stored))
             except RuntimeError as error:
-                self._end_job(slot, Ending(claim, stored, self._put_back(stored)))
+                self._endings.append(Ending(claim, stored, self._put_back(stored)))
                 failure = error
         if failure is not None:
             raise MultipaxosError(f"a job's thread did not start: {failure}")
 
-    async def _run_in_slot(self, slot: object, claim: Claim, stored: str, _: RecipeCall) -> None:
-        caller = self.runner.current_caller()
-        self.threads_or_tasks.add(caller)
-        commands = self._put_back(stored)
+    async def _run_in_slot(self, claim: Claim, stored_record: str) -> None:
+        commands = self._put_back(stored_record)
         try:
             if not self.should_stop:
-                commands = await self._run_job(claim, stored)
+                commands = await self._run_job(claim, stored_record)
         finally:
-            self.threads_or_tasks.discard(caller)
-            self._end_job(slot, Ending(claim, stored, commands))
+            self._endings.append(Ending(claim, stored_record, commands))
 
     async def _run_job(self, claim: Claim, stored_record: str) -> tuple[Command, ...]:
         """Run the job for an item, and return the commands that keep the item, if any."""
@@ -195,65 +198,46 @@ class QueueWorker(Worker):
         now_ms = int(1000 * self.runner.time_of_day())
         return self._layout.keep_as_failed(record, summarize_error(error), now_ms)
 
-    def _end_job(self, slot: object, ending: Ending) -> None:
-        self._endings.append(ending)
-        self._running.discard(slot)
-        self._news_for_recorder.notify()
-        self._slots.notify()
-
     # -- recording ---------------------------------------------------------------------------------
 
-    async def _record_until_wound_down(self, _: RecipeCall) -> None:
-        try:
-            while True:
-                await self._news_for_recorder.wait_until(
-                    lambda: self._endings or self._give_up_at < inf
-                )
-                if not self._endings:
-                    return
-                count = min(len(self._endings), ENDINGS_PER_WRITE_MAX)
-                await self._record([self._endings.popleft() for _ in range(count)])
-        finally:
-            self._is_recording = False
-            self._slots.notify()
+    async def _record_and_claim(self, call: RecipeCall) -> Claim | Blocked:
+        """Try to do both with one write. If that fails, the next round does them one by one."""
+        count = self._count_free_slots()  # First, so that all freed slots have their endings below.
+        endings = self._endings[:ENDINGS_PER_WRITE_MAX]
+        settlement = Settlement(endings, self._layout, self.queue.leases)
+        claiming = self._claimer.claim_waiting_items(
+            count, call, conditions=settlement.conditions, commands=settlement.commands
+        )
+        result = await none_if_refused(claiming)
+        if isinstance(result, Claim):
+            settlement.confirm()
+            self._conclude(endings, unrecorded=settlement.gone)
+        return result or Blocked()
 
-    async def _record(self, endings: list[Ending]) -> None:
-        """Record *endings*. After an error, queue them again, unless the worker has given up."""
-        try:
-            with RecipeCall(self.runner, self.runner.call_limiter) as call:
-                gone = await settle(endings, self._layout, self.queue.leases, call)
-        except MultipaxosError as error:
-            if (
-                is_refusal(error) and len(endings) > 1
-            ):  # One of them may be too large for a full store.
-                for ending in endings:
-                    await self._record([ending])
-                return
-            if not isinstance(error, ClosedError) and self.runner.now() < self._give_up_at:
-                await self._postpone(endings, error)
-                return
-            gone = endings
-            for ending in endings:
-                ending.claim.stored_records.clear()
-        self._conclude(endings, gone)
+    async def _record_endings(self, call: RecipeCall) -> None:
+        settle_all = partial(settle, layout=self._layout, leases=self.queue.leases, call=call)
+        endings = self._endings[:ENDINGS_PER_WRITE_MAX]
+        unrecorded = await none_if_refused(settle_all(endings))
+        if unrecorded is not None:
+            self._conclude(endings, unrecorded=unrecorded)
+            return
+        # A store that is full beyond its reserve still takes the writes that only delete.
+        for ending in endings:
+            unrecorded = await none_if_refused(settle_all([ending]))
+            self._conclude([ending], unrecorded=[ending] if unrecorded is None else unrecorded)
 
-    async def _postpone(self, endings: list[Ending], error: MultipaxosError) -> None:
-        if self.errors.is_due(str(error)):
-            log.error(
-                "the queue %r cannot finish items, and will retry: %s", self._layout.key, error
-            )
-        await self.runner.wait_for(self.runner.new_event(), ERROR_BACKOFF_SECONDS)
-        self._endings += endings
-
-    def _conclude(self, endings: list[Ending], gone: list[Ending]) -> None:
-        for ending in gone:
-            number = parse_record(ending.stored_record).number
-            log.warning(
-                "the job for item %d of the queue %r has ended, but may be repeated",
-                number,
-                self._layout.key,
-            )
-        for claim, _, _ in endings:
-            if not claim.stored_records:
+    def _conclude(self, first_endings: list[Ending], *, unrecorded: list[Ending]) -> None:
+        """Forget the *first_endings*, and the claims that have no other jobs."""
+        del self._endings[: len(first_endings)]
+        for claim, _, _ in first_endings:
+            self._open_jobs[claim] -= 1
+            if not self._open_jobs[claim]:
+                del self._open_jobs[claim]
                 self.queue.leases.forget(claim.lease)
                 self._claimer.own_claims.discard(claim.name)
+        for ending in unrecorded:
+            log.warning(
+                "the job for item %d of the queue %r has ended, but may be repeated",
+                parse_record(ending.stored_record).number,
+                self._layout.key,
+            )

@@ -12,6 +12,7 @@ from typing import Any
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
+from multipaxos.client.errors import ClosedError
 from multipaxos.client.watching import Change
 from multipaxos.front_end.requests.ids import RequestIDPool
 from multipaxos.instruments.simulation.recipes.change_feed import SimulatedChangeFeed
@@ -288,17 +289,22 @@ class SimulatedWatch:
         self._from_link = from_link
         self._next_index = program.feed.first_change_index(from_link)
         """The index in ``program.feed.changes`` of the next change to examine."""
+        self._waiting_task: Task | None = None
+        self._is_closed = False
 
     async def next(self, seconds: float) -> Change | None:
         """Return the next change, or None after *seconds*."""
         program = self._program
         end = self._program.now() + seconds
-        wake = program.current_caller().wake
-        program.feed.listeners[wake] = None
+        task = self._waiting_task = program.current_caller()
+        program.feed.listeners[task.wake] = None
         try:
-            await program.wait(self._has_change, seconds)
+            await program.wait(lambda: self._is_closed or self._has_change(), seconds)
         finally:
-            del program.feed.listeners[wake]
+            del program.feed.listeners[task.wake]
+            self._waiting_task = None
+        if self._is_closed:
+            raise ClosedError("this watch is closed")
         await program.network_delay()
         while program.is_cut_off and program.now() < end:
             await program.sleep(min(RETRY_SECONDS, end - program.now()))
@@ -308,7 +314,10 @@ class SimulatedWatch:
         return program.feed.changes[self._next_index - 1]
 
     async def close(self) -> None:
-        """Do nothing: there is no connection."""
+        """End any wait for a change."""
+        self._is_closed = True
+        if self._waiting_task is not None:
+            self._waiting_task.wake()
 
     def _has_change(self) -> bool:
         changes = self._program.feed.changes
