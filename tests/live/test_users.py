@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from math import inf
 from pathlib import Path
+from queue import SimpleQueue
 from subprocess import PIPE, Popen
 from typing import Any
 
@@ -24,7 +25,7 @@ from multipaxos.client.multiplexing.watch_streams import DEDICATED_STREAMS_MAX
 from multipaxos.configuration.user_editions import with_new_stamp
 from multipaxos.configuration.users import Users, format_users_file, users_digest
 from multipaxos.instruments.cli.server_harness import wait_until
-from multipaxos.recipes import Configuration, Lock, Session
+from multipaxos.recipes import Configuration, Lock, Queue, Session
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -125,6 +126,20 @@ def test_a_permission_error_in_a_batch_reaches_only_its_caller(cluster: LiveClus
         for refused in (store.stale_get, store.watch, lambda key: store.watch(prefix=key)):
             with pytest.raises(RefusedError, match="NOPERM"):
                 refused("bob/many")
+
+
+def test_a_queue_under_the_users_prefix_needs_no_other_permission(cluster: LiveCluster) -> None:
+    attempts: SimpleQueue[int] = SimpleQueue()
+    with log_in(cluster, "ann") as store:
+        queue = Queue(store, key="ann/mails", attempts=2, retry_seconds=0, lease_seconds=3600)
+        queue.start(lambda item: attempts.put(item.attempt) or 1 / 0)
+        store.atomic(queue.put)("hello")
+        assert [attempts.get(timeout=WAIT_SECONDS_MAX) for _ in range(2)] == [1, 2]
+        queue.stop()
+        with pytest.raises(RefusedError, match="NOPERM"):
+            Queue(store, key="bob/mails").put("hello")
+
+    assert "ZeroDivisionError" in run_cli_as(cluster, "ann", "queues", "ann/").stdout
 
 
 def test_a_lock_under_the_users_prefix_needs_no_other_permission(cluster: LiveCluster) -> None:

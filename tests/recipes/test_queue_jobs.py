@@ -299,6 +299,27 @@ def test_an_ending_that_is_refused_holds_up_no_other(simulation, producer, monke
     assert worker.began.count(("raise 1", 1)) == 2
 
 
+@pytest.mark.parametrize("delay_seconds", [0, 0.5])
+def test_items_that_are_too_large_to_move_together_are_moved_apart(
+    simulation, producer, monkeypatch, delay_seconds
+):
+    put(simulation, producer, *"abcdefgh", delay_seconds=delay_seconds)
+    simulation.wait(1)
+    worker = Worker(simulation, 8)
+    moves_max = 0
+
+    async def refuse_many_moves(command, send):
+        return Refused(reason="too costly") if command.count("LMOVE") > moves_max else await send()
+
+    intercept(monkeypatch, worker.program, refuse_many_moves)
+    simulation.wait(1)
+    assert worker.ended == []
+    moves_max = 2
+    simulation.wait(3)
+
+    assert worker.ended == [*"abcdefgh"]
+
+
 def test_a_full_store_refuses_puts_and_lets_jobs_end_in_every_way(simulation, producer):
     put(simulation, producer, "a", "raise 1", "raise 9")
     fill_store(simulation, extra_bytes=10_000)

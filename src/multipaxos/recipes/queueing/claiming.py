@@ -11,10 +11,11 @@ from dataclasses import dataclass
 from math import inf
 from typing import NamedTuple
 
+from multipaxos.errors import MultipaxosError
 from multipaxos.machines.pipelines import expect_result, expect_value
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.base.worker import SLEEP_SECONDS_MAX
-from multipaxos.recipes.execution.calls import RecipeCall
+from multipaxos.recipes.execution.calls import RecipeCall, is_refusal
 from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet, OnLost
 from multipaxos.recipes.leasing.wait_queue import Blocked, ChangeWaiter
 from multipaxos.recipes.queueing.layout import ClaimName, QueueLayout
@@ -69,6 +70,8 @@ class Claimer:
         self._on_lost = on_lost
         self._waiting_count = 0
         """The length of the waiting list, when it was last seen."""
+        self._items_max = CLAIM_ITEMS_MAX
+        """Halved after an error, because the items may be too large to be moved together."""
         self._next_survey_at = -inf
         self._next_due_ms = inf
         """When the first delayed item is due."""
@@ -89,7 +92,7 @@ class Claimer:
 
     async def try_to_claim(self, count: int, call: RecipeCall) -> Claim | Blocked:
         """Survey the queue. Claim up to *count* items, or say what must change first."""
-        count = min(count, CLAIM_ITEMS_MAX)
+        count = min(count, self._items_max)
         layout = self._layout
         old_items = OldItems(layout, call)
         link, (self._waiting_count, first_delayed, claims, old_bounds) = await call.read_all(
@@ -123,9 +126,17 @@ class Claimer:
             return 0
         due_range = ("-inf", str(now_ms), "LIMIT", "0", str(PROMOTIONS_MAX))
         _, names = await call.execute("ZRANGEBYSCORE", self._layout.delayed, *due_range)
-        if names:
-            wake = self._layout.wake_workers(self._runner.new_id())
+        return await self._promote(names, call) if names else 0
+
+    async def _promote(self, names: Sequence[str], call: RecipeCall) -> int:
+        wake = self._layout.wake_workers(self._runner.new_id())
+        try:
             await call.transact({}, *self._layout.promote(names), wake)
+        except MultipaxosError as error:
+            if len(names) == 1 or not is_refusal(error):
+                raise
+            # The items may be too large to be moved together.
+            return await self._promote(names[: len(names) // 2], call)
         return len(names)
 
     async def _read_leases(
@@ -172,7 +183,7 @@ class Claimer:
     ) -> Claim | Blocked:
         """Claim up to *count* items, in a write that also has these *conditions* and *commands*."""
         name = ClaimName(int(1e6 * self._runner.time_of_day()), 0, self._runner.new_id())
-        count = min(count, self._waiting_count, CLAIM_ITEMS_MAX)
+        count = min(count, self._waiting_count, self._items_max)
         source = _Source(self._layout.waiting, count, name, conditions, commands)
         return await self._claim(source, call)
 
@@ -187,6 +198,7 @@ class Claimer:
         returns = [("LMOVE", claimed, layout.waiting, "RIGHT", "LEFT")] * source.item_count
         lease.release_commands = (*returns, *layout.end_claim(name))
         self._waiting_count = 0
+        items_max, self._items_max = self._items_max, max(1, source.item_count // 2)
         reply = await self._leases.acquire(
             lease,
             {},
@@ -197,6 +209,7 @@ class Claimer:
             conditions=[expect_result(("EXISTS", source.key), 1), *source.conditions],
             call=call,
         )
+        self._items_max = min(items_max + 1, CLAIM_ITEMS_MAX)
         if reply is None:
             return Blocked()
         *moved, self._waiting_count = reply.result[: source.item_count + 1]

@@ -1,6 +1,7 @@
 """The keys of a queue, the stored form of an item, and the commands that move an item."""
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Self
 
@@ -139,7 +140,7 @@ class QueueLayout:
             ("ZADD", self.delayed, str(record.due_ms), name),
         )
 
-    def promote(self, names: list[str]) -> tuple[Command, ...]:
+    def promote(self, names: Sequence[str]) -> tuple[Command, ...]:
         """Return the commands that make the delayed items *names* wait. Repeating is harmless."""
         moves = [
             ("LMOVE", self.delayed_item(name), self.waiting, "LEFT", "RIGHT") for name in names

@@ -9,6 +9,7 @@ moves only as many as it is about to claim, which keeps them in order.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import compress
 from typing import TypeAlias
 
 from multipaxos.client.value import Store
@@ -17,7 +18,7 @@ from multipaxos.machines.texts.patterns import escape_pattern
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
 
-ITEMS_PER_MGET = 32
+ITEMS_PER_SCAN = 64
 ITEMS_PER_EXISTS = 2048
 
 Bounds: TypeAlias = Sequence[str | None]
@@ -68,39 +69,41 @@ class OldItems:
         await self._call.transact(bound_values, ("DEL", *bound_values, token_key))
         return 0, None
 
-    async def _scan(self, numbers: range, count: int) -> tuple[dict[int, str], dict[int, str]]:
-        """Return the workers of the held items, and the texts of the first *count* free items."""
+    async def _scan(self, numbers: range, count: int) -> tuple[dict[int, str], list[int]]:
+        """Return the workers of the held items, and the numbers of the first *count* free items."""
         held: dict[int, str] = {}
-        free: dict[int, str] = {}
+        free: list[int] = []
         for block in _split(numbers, ITEMS_PER_EXISTS):
             if not await self._count_keys(self._item_key, block):
                 continue
-            for chunk in _split(block, ITEMS_PER_MGET):
-                keys = [*map(self._item_key, chunk), *map(self._worker_key, chunk)]
-                _, values = await self._call.execute("MGET", *keys)
-                for number, text, worker in zip(chunk, values, values[len(chunk) :], strict=False):
-                    if text is not None and worker is not None:
+            for chunk in _split(block, ITEMS_PER_SCAN):
+                _, (workers, *exist) = await self._call.read_all(
+                    ("MGET", *map(self._worker_key, chunk)),
+                    *(("EXISTS", self._item_key(number)) for number in chunk),
+                )
+                for number, worker in compress(zip(chunk, workers, strict=True), exist):
+                    if worker is None:
+                        free.append(number)
+                    else:
                         held[number] = worker
-                    elif text is not None:
-                        free[number] = text
                     if len(free) == count:
                         return held, free
         return held, free
 
-    async def _move(
-        self, texts: dict[int, str], first: str | None, head: str, unique_id: str
-    ) -> int:
-        item_keys = [*map(self._item_key, texts)]
-        records = [Record(number, 0, 0, 0, text).serialized for number, text in texts.items()]
+    async def _move(self, numbers: list[int], first: str | None, head: str, unique_id: str) -> int:
+        item_keys = [*map(self._item_key, numbers)]
+        _, texts = await self._call.read_all(*(("GET", key) for key in item_keys))
+        items = zip(numbers, texts, strict=True)
+        records = [Record(number, 0, 0, 0, text).serialized for number, text in items]
         reply = await self._call.transact(
-            dict.fromkeys(map(self._worker_key, texts)),
+            dict.fromkeys(map(self._worker_key, numbers)),
             ("DEL", *item_keys),
             ("LPUSH", self._layout.waiting, *reversed(records)),
             ("CAS", self._first_key, first, head) if first else ("SETNX", self._first_key, head),
             self._layout.wake_workers(unique_id),
             conditions=[expect_result(("EXISTS", *item_keys), len(item_keys))],
         )
-        return 0 if reply.result is None else len(texts)
+        return 0 if reply.result is None else len(numbers)
 
     async def _count_keys(self, key_of: Callable[[int], str], numbers: range) -> int:
         count = 0
