@@ -44,6 +44,11 @@ def test_the_store_has_free_space_again_before_fairness_is_checked() -> None:
     assert run_seed((46291, None)).violation is None
 
 
+def test_a_waiter_whose_timeout_has_passed_may_be_overtaken() -> None:
+    """With this seed, a waiter passes the lock on while it leaves, before its call has returned."""
+    assert run_seed((36, None)).violation is None
+
+
 @pytest.mark.parametrize("name", RECIPE_BUGS)
 def test_the_checker_finds_each_injected_bug(name: str) -> None:
     first_seed = FIRST_SEEDS.get(name, 0)

@@ -101,6 +101,8 @@ class Contender:
     Whether the caller's program already had WAITERS_MAX contenders for the resource. If so, the
     callers of other programs are allowed to overtake this caller.
     """
+    deadline: float = inf
+    """The time on the program's clock at which the caller stops waiting."""
     token: int | None = None
     believes_held: Callable[[], bool] | None = None
     """
@@ -241,7 +243,8 @@ class RecipeChecker:
         for contender in self._fault_free_waiters(granted.resource):
             is_overtaken = contender.waiting_since + TOLERATED_DELAY_SECONDS < granted.waiting_since
             is_queued = contender.program is granted.program or not contender.exceeds_waiter_limit
-            if is_overtaken and is_queued and self._blocks(granted, contender):
+            is_leaving = contender.program.now() >= contender.deadline
+            if is_overtaken and is_queued and not is_leaving and self._blocks(granted, contender):
                 self.fail(FAIRNESS, f"{granted} overtook {contender} at {granted.resource.name}")
 
     def _blocks(self, holder: Contender, waiter: Contender) -> bool:

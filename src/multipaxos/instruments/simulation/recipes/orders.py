@@ -12,6 +12,7 @@ from multipaxos.client.mapping import ReplicatedDict
 from multipaxos.instruments.simulation.recipes.checker import ATOMICITY, EXCLUSION, RecipeChecker
 from multipaxos.instruments.simulation.recipes.programs import ClientProgram
 from multipaxos.instruments.simulation.recipes.transfers import SimulatedStore
+from multipaxos.recipes import Item
 from multipaxos.recipes.queueing.layout import QueueLayout, parse_record
 
 QUEUE = QueueLayout("queue")
@@ -33,10 +34,15 @@ class ItemHistory:
     """The same for all orders, whatever their outcome."""
     processed_by: dict[str, ClientProgram] = field(default_factory=dict)
     """The items that a worker has finished."""
+    numbers: dict[str, int] = field(default_factory=dict)
+    """The numbers of the items that a worker has got."""
 
-    def check_start(self, checker: RecipeChecker, text: str) -> None:
-        """Fail if no worker should get the item *text* now."""
+    def check_start(self, checker: RecipeChecker, item: Item) -> None:
+        """Fail if no worker should get *item* now."""
         feed = checker.feed
+        text = item.text
+        if self.numbers.setdefault(text, item.number) != item.number:
+            checker.fail(ATOMICITY, f"the item {text} was put twice")
         is_order = self.ordered_at.get(text, feed.erased_at) > feed.erased_at
         if is_order and ORDERS_PREFIX + text not in feed.state:
             checker.fail(ATOMICITY, f"the order {text} has a job, but was never committed")

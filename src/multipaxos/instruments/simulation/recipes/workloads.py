@@ -402,6 +402,7 @@ class Workload:
                 called_at = program.now()
                 virtual_called_at = checker.now
                 wait_seconds = timeout_seconds if contender.token is None else 0.0
+                contender.deadline = inf if wait_seconds is None else called_at + wait_seconds
                 token = await self._call_with_timeout(acquire, wait_seconds)
                 if token is None or contender.token not in (None, token):
                     break
@@ -480,7 +481,7 @@ class Workload:
         self._shared.items.processed_by[item.text] = self._program
 
     async def _work_on(self, queue: AsyncQueue, item: Item, *, claimed_at: float) -> None:
-        self._shared.items.check_start(self._checker, item.text)
+        self._shared.items.check_start(self._checker, item)
         with self._contend_for(f"item {item.text}") as contender:
             contender.waiting_since = contender.renewed_at = claimed_at
             contender.highest_earlier_token = 0
