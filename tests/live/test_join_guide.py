@@ -11,7 +11,7 @@ import pytest
 from tests.docs.commands import ConsoleCommand, parse_console_block
 from tests.docs.documents import blocks_in, files_defined_before
 from tests.live.join_harness import SECRET, Host, Program, http_post, machine, poll_until
-from tools.containers.manual import OPERATIONS_GUIDE, commands
+from tools.containers.manual import OPERATIONS_GUIDE, commands, django_project_files
 
 from multipaxos.joining.peer_list import parse_entry
 
@@ -50,13 +50,13 @@ def commands_in_guide(guide):
 class GuideProject:
     """The guides' files in a folder, with free ports in place of the documented ports."""
 
-    def __init__(self, machine: Host) -> None:
+    def __init__(self, machine: Host, *, uses_celery: bool = True) -> None:
         self.machine = machine
         self.port = machine.free_port()
         self.peers = f"localhost:{machine.free_port()}"
         machine.start("-m", "django", "startproject", "hall", ".").finish()
         join_files = files_defined_before(blocks_in(JOIN_GUIDE)[-1])
-        django_files = files_defined_before(blocks_in(DJANGO_GUIDE)[-1])
+        django_files = django_project_files(DJANGO_GUIDE, uses_celery=uses_celery)
         for name, text in (join_files | django_files).items():
             with (machine.folder / name).open("a" if name == "hall/settings.py" else "w") as file:
                 file.write(text)
@@ -116,15 +116,22 @@ def test_the_fastapi_application_works_as_documented(machine):
 
 
 def test_the_django_project_works_as_documented(machine):
+    check_django_project(machine, uses_celery=True)
+
+
+def check_django_project(machine, *, uses_celery):
     """The project's own tests run beside the live application, and must not touch its data."""
-    project = GuideProject(machine)
-    migrate, serve, work, *steps, test = commands_in_guide(DJANGO_GUIDE)
+    project = GuideProject(machine, uses_celery=uses_celery)
+    all_steps = commands_in_guide(DJANGO_GUIDE)
+    (work,) = (step for step in all_steps if " celery " in step.command)
+    migrate, serve, *steps, test = (step for step in all_steps if step is not work)
     project.start(migrate.command, peers=project.peers).finish()
     web = project.start(serve.command)
-    worker = project.start(work.command)
+    worker = project.start(work.command) if uses_celery else web
     project.run_steps(steps)
     worker.wait_for("ticket: 7F for Ada")
-    worker.kill()
+    if uses_celery:
+        worker.kill()
 
     assert "OK" in project.start(test.command, peers=project.peers).finish()
     project.run_steps(steps[-1:])

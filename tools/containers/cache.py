@@ -10,7 +10,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tools.containers.failure import ScenarioError
-from tools.containers.manual import DJANGO, GUIDE, REDIS_REFERENCE, ROOT, python_files_in
+from tools.containers.manual import (
+    GUIDE,
+    REDIS_REFERENCE,
+    ROOT,
+    django_project_files,
+    python_files_in,
+)
 from tools.containers.sandbox import SCRIPTS, running_sandbox
 
 IMAGE_FILES = sorted(filter(Path.is_file, (SCRIPTS.parent / "image").iterdir()))
@@ -32,7 +38,7 @@ def fetch_engines(cache: Path) -> Path:
 
 def build_images(cache: Path, commit: str) -> Path:
     """Return the folder with the images of *commit*. Delete images that have long been unused."""
-    project = python_files_in(DJANGO) | python_files_in(REDIS_REFERENCE)
+    project = django_project_files(uses_celery=True) | python_files_in(REDIS_REFERENCE)
     programs = python_files_in(GUIDE) | {
         f"project/{name}": source for name, source in project.items()
     }

@@ -12,6 +12,7 @@ DJANGO = "docs/django.md"
 DEPLOY = "docs/deploy.md"
 REDIS_REFERENCE = "docs/reference/redis.md"
 OPERATIONS_GUIDE = "docs/operate.md"
+PYTHON_FILE = r"(?ms)^```python file\n# (\S+)\n(.*?)^```$"
 
 
 def blocks(page: str, heading: str, kind: str) -> list[str]:
@@ -31,7 +32,17 @@ def commands(page: str, heading: str, kind: str = "shell") -> list[str]:
 
 def python_files_in(page: str) -> dict[str, str]:
     """Return the Python files of *page*, by the names in their first lines."""
-    return dict(re.findall(r"(?ms)^```python file\n# (\S+)\n(.*?)^```$", _read(page)))
+    return dict(re.findall(PYTHON_FILE, _read(page)))
+
+
+def django_project_files(page: str = DJANGO, *, uses_celery: bool) -> dict[str, str]:
+    """Return the files of the Django guide, with either Celery or Django's own tasks."""
+    other_kind = r"django\.task" if uses_celery else "(?i)celery"
+    files: dict[str, str] = {}
+    for name, text in re.findall(PYTHON_FILE, _read(page)):
+        if not re.search(other_kind, text):
+            files[name] = files.get(name, "") + text
+    return files
 
 
 @cache

@@ -15,7 +15,7 @@ import time
 from itertools import product
 from pathlib import Path
 
-from tools.containers.manual import DEPLOY, DJANGO, blocks, commands, python_files_in
+from tools.containers.manual import DEPLOY, blocks, commands, django_project_files
 from tools.hosts.machines import CHECKOUT, Machine, run, wait_for
 from tools.hosts.operator import Operator, log
 
@@ -91,7 +91,8 @@ def _install(host: Machine, wheels: Path, variables: str) -> None:
         f".venv/bin/pip install --find-links /srv/wheels multipaxos {' '.join(LIBRARIES)};"
         ".venv/bin/django-admin startproject hall .; .venv/bin/python manage.py migrate",
     )
-    files = {f"/opt/hall/{name}": text for name, text in python_files_in(DJANGO).items()}
+    project = django_project_files(uses_celery=True)
+    files = {f"/opt/hall/{name}": text for name, text in project.items()}
     settings = "/opt/hall/hall/settings.py"
     files[settings] = (host.root / settings.lstrip("/")).read_text() + files[settings]
     files["/opt/hall/hall/tasks.py"] += SLOW_TASKS

@@ -1,5 +1,5 @@
 """
-A Django app with a store, a cache, sessions, schedules, and backends for Celery and Channels.
+A Django app: a store, schedules, and backends for the cache, sessions, tasks, Celery and Channels.
 
 Loading the app starts nothing. A process calls ``join`` when it first needs the cluster, as Django
 connects to SQL at the first query. So build steps need no cluster, and a test run can put a private
@@ -16,10 +16,12 @@ Reading order:
    point other libraries at the replica's proxy. ``celery_connection`` has Celery's rules for an
    outage. A worker's ``delivery`` moves each task into a list of its ``task_holder``, and
    ``celery_worker`` sets Celery's defaults and counts the attempts.
-5. ``jobs`` holds the declared schedules, and ``job_modules`` finds misplaced ones. ``startup`` is
-   the middleware that starts them, at the moments that ``web_servers`` chooses.
+5. ``jobs`` holds the declared schedules, and ``job_modules`` finds misplaced ones. ``task_backend``
+   and ``tasking`` serve Django's tasks. ``startup`` is the middleware that starts the ``workers``
+   of both, at the moments that ``web_servers`` chooses.
 6. ``isolation`` gives tests their private cluster, and ``test_suite`` empties it.
-7. ``admin``: the page that shows the ``overview``, with the ``cluster_status``.
+7. ``admin``: the page that shows the ``overview``, with the ``cluster_status`` and the
+   ``queue_overview``.
 """
 
 from multipaxos.django.cache import Cache

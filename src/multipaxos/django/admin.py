@@ -1,15 +1,17 @@
-"""The cluster's read-only page. Only a project with Django's admin imports this module."""
+"""The cluster's page. Only a project with Django's admin imports this module."""
 
 from typing import Any
 
 from django.apps.registry import Apps
-from django.contrib import admin
-from django.core.exceptions import PermissionDenied
+from django.contrib import admin, messages
+from django.core.exceptions import BadRequest, PermissionDenied
 from django.db import models
-from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed
+from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, HttpResponseRedirect
 from django.template.response import TemplateResponse
 from django.urls import path
 from typing_extensions import override
+
+from multipaxos.client import ClientError
 
 
 class Cluster(models.Model):
@@ -33,7 +35,8 @@ class ClusterAdmin(admin.ModelAdmin):
     """Shows the page to superusers, and has no other view."""
 
     def get_urls(self) -> list[Any]:
-        view = self.admin_site.admin_view(self.changelist_view)  # This requires the login.
+        # This requires the login, and the CSRF token even without Django's middleware.
+        view = self.admin_site.admin_view(self.changelist_view)
         return [path("", view, name="multipaxos_cluster_changelist")]
 
     def get_queryset(self, request: HttpRequest) -> Any:
@@ -54,8 +57,29 @@ class ClusterAdmin(admin.ModelAdmin):
 
         if not self.has_view_permission(request):
             raise PermissionDenied
+        if request.method == "POST":
+            _handle_button(request)
+            return HttpResponseRedirect(request.get_full_path())
         if request.method not in ("GET", "HEAD"):
-            return HttpResponseNotAllowed(["GET", "HEAD"])
+            return HttpResponseNotAllowed(["GET", "HEAD", "POST"])
         request.current_app = self.admin_site.name
         context = self.admin_site.each_context(request) | {"title": "Cluster"} | read_overview()
         return TemplateResponse(request, "multipaxos/cluster.html", context)
+
+
+def _handle_button(request: HttpRequest) -> None:
+    from multipaxos.django.queue_overview import parse_request  # noqa: PLC0415 - slow to import
+
+    try:
+        change = parse_request(request.POST)
+    except (KeyError, ValueError):
+        raise BadRequest("this is not a form of the cluster's page") from None
+    try:
+        count = change.apply()
+    except ClientError as error:
+        messages.error(request, f"Some items may not have been {change.participle}: {error}")
+        return
+    if count:
+        messages.success(request, f"Failed items {change.participle}: {count}.")
+    else:
+        messages.warning(request, "Nothing was done: the items are no longer kept as failed.")

@@ -51,6 +51,7 @@ def _errors() -> Iterator[tuple[str, str]]:
         "E006": options.check_no_celery_urls,
         "E008": _check_channel_layers,
         "E009": options.local_cache_bytes_max,
+        "E010": options.task_queues,
     }
     for code, validate in validators.items():
         try:
@@ -71,6 +72,9 @@ def _misspellings() -> Iterator[str]:
     for alias, entry in getattr(settings, "CHANNEL_LAYERS", {}).items():
         if _names_us(entry.get("BACKEND")) and entry not in options.channel_layers():
             yield f'The channel layer {alias!r} is misspelt. Write "{options.CHANNEL_LAYER}".'
+    for alias, entry in getattr(settings, "TASKS", {}).items():
+        if _names_us(entry.get("BACKEND")) and entry["BACKEND"] != options.TASK_BACKEND:
+            yield f'The task backend {alias!r} is misspelt. Write "{options.TASK_BACKEND}".'
 
 
 def _names_us(setting: object) -> bool:
@@ -102,7 +106,7 @@ def _check_sessions_are_kept() -> None:
 
 def _project_warnings() -> Iterator[tuple[str, str]]:
     if options.MIDDLEWARE not in settings.MIDDLEWARE:
-        problem = "An idle voter runs no server, and the web server runs no schedules"
+        problem = "An idle voter runs no server, and the web server runs no schedules or tasks"
         yield "W001", f'{problem}. Add "{options.MIDDLEWARE}" to MIDDLEWARE.'
     if (other_app := get_commands()["test"]) != options.APP:
         problem = f'{other_app} replaces the command "test", which will refuse to start'

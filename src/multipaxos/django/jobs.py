@@ -1,26 +1,24 @@
 """The jobs that the project's apps declare in their modules ``schedules``."""
 
-import atexit
 import logging
-import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from inspect import iscoroutinefunction
-from threading import Thread
 from typing import Any, TypeVar
 
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
 from django.utils.module_loading import autodiscover_modules
 from typing_extensions import override
 
+from multipaxos.django import workers
 from multipaxos.django.job_modules import (
     modules_that_schedules_import,
     unimported_modules_with_jobs,
 )
+from multipaxos.django.options import TaskQueueOptions
 from multipaxos.django.stores import store
 from multipaxos.joining.settings import is_isolated
 from multipaxos.recipes import Schedule
@@ -41,7 +39,7 @@ class _ReportingSchedule(Schedule):
             "The job %r for %s has failed. Further failures are not reported until it succeeds"
         )
         _view_log.error(message, self.key, due, exc_info=error, extra={"status_code": 500})
-        _close_sql_connections()  # The report shows variables, which may run queries.
+        workers.close_sql_connections()  # The report shows variables, which may run queries.
 
 
 @dataclass
@@ -50,31 +48,6 @@ class _Declaration:
     job: Callable[[datetime, int], object]
     is_found_at_start: bool
     """Whether it was declared while Django was loading its apps, or we their schedules."""
-    started_in_pid: int | None = None
-    running_in_pid: int | None = None
-    """The process that is running the job now. A flag would also be set in its forked children."""
-
-    def start(self) -> None:
-        if self.started_in_pid != os.getpid():
-            self.started_in_pid = os.getpid()
-            self.recipe.start(self._run)
-            atexit.register(self.recipe.stop)
-
-    def _run(self, due: datetime, token: int) -> object:
-        self.running_in_pid = os.getpid()
-        try:
-            return self.job(due, token)
-        finally:
-            self.running_in_pid = None
-            _close_sql_connections()
-
-
-def _close_sql_connections() -> None:
-    """Django does this only at the end of a request."""
-    for connection in connections.all(initialized_only=True):
-        # With gevent and --preload, an unused one belongs to another greenlet, and would raise.
-        if connection.connection is not None:
-            connection.close()
 
 
 @dataclass
@@ -157,31 +130,11 @@ def _log_misplaced_jobs() -> None:
             log.warning("%s", warning)
 
 
-def start_all() -> None:
-    """Run the declared jobs until this process exits. A second call starts nothing twice."""
+def start_all(task_queues: Sequence[TaskQueueOptions]) -> None:
+    """Run the declared jobs, and the tasks of *task_queues*, until this process exits."""
     for key in declared_keys():
-        _declarations[key].start()
+        workers.start(_declarations[key].recipe, _declarations[key].job)
+    if task_queues:
+        from multipaxos.django.tasking.queue import start_workers  # noqa: PLC0415 - needs Django 6
 
-
-def warn_of_running_jobs() -> None:
-    """At the exit of a web server's process, name the jobs for which the process must wait."""
-    for key, declaration in [*_declarations.items()]:
-        if declaration.running_in_pid == os.getpid():
-            log.warning(
-                "this web process is exiting, and waits for the job %r. The web server may kill it "
-                "first. If the job is long, set MULTIPAXOS_WEB_SCHEDULES = False, and run "
-                "'python manage.py runschedules' in one or more replicas",
-                key,
-            )
-
-
-def stop_all() -> None:
-    """Stop all schedules at once, so that none begins a run while another's job is awaited."""
-    started = [each for each in _declarations.values() if each.started_in_pid == os.getpid()]
-    stops = [declaration.recipe.stop for declaration in started]
-    threads = [Thread(target=stop, daemon=True) for stop in stops]
-    for stop, thread in zip(stops, threads, strict=True):
-        atexit.unregister(stop)
-        thread.start()
-    for thread in threads:
-        thread.join()
+        start_workers(task_queues)

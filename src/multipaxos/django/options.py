@@ -4,8 +4,9 @@ import os
 import sys
 from collections.abc import Mapping
 from math import inf
-from typing import Any
+from typing import Any, NamedTuple
 
+import django
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
@@ -18,9 +19,25 @@ SESSION_ENGINE = "multipaxos.django.sessions"
 TRANSPORT = "multipaxos.django.broker:Transport"
 RESULT_BACKEND = "multipaxos.django.results:Backend"
 CHANNEL_LAYER = "multipaxos.django.channels.ChannelLayer"
+TASK_BACKEND = "multipaxos.django.task_backend.TaskBackend"
+DEFAULT_TASK_OPTIONS = {"ATTEMPTS": 1, "CONCURRENCY": 1}
 DEFAULT_CACHE_MIB = 64
 DEFAULT_DATABASES = {"broker": 13, "sessions": 14, "cache": 15}
 BROKER_URL_NAMES = ("CELERY_BROKER_URL", "CELERY_BROKER_READ_URL", "CELERY_BROKER_WRITE_URL")
+
+
+class TaskQueueOptions(NamedTuple):
+    """One of the QUEUES in the entry *alias* of TASKS, with that entry's OPTIONS."""
+
+    alias: str
+    name: str
+    attempts: int
+    concurrency: int
+
+    @property
+    def key(self) -> str:
+        """The queue's key in database 0."""
+        return f"django-tasks/{self.alias}/{self.name}"
 
 
 def require_app() -> None:
@@ -73,7 +90,7 @@ def databases() -> dict[str, int]:
 
 
 def runs_schedules_in_web_processes() -> bool:
-    """Return whether the middleware starts the schedules."""
+    """Return whether the middleware starts the schedules and the workers of tasks."""
     value = getattr(settings, "MULTIPAXOS_WEB_SCHEDULES", True)
     if type(value) is not bool:
         raise ImproperlyConfigured(f"MULTIPAXOS_WEB_SCHEDULES must be True or False, not {value!r}")
@@ -117,6 +134,44 @@ def channel_layers() -> list[dict[str, Any]]:
     """Return the entries of CHANNEL_LAYERS that name our layer."""
     entries = getattr(settings, "CHANNEL_LAYERS", {}).values()
     return [entry for entry in entries if entry.get("BACKEND") == CHANNEL_LAYER]
+
+
+def task_queues() -> list[TaskQueueOptions]:
+    """Return the queues of all entries of TASKS that use our backend."""
+    queues = []
+    for alias, entry in getattr(settings, "TASKS", {}).items():
+        backend = entry.get("BACKEND", "")
+        if backend == TASK_BACKEND and django.VERSION < (6, 0):
+            raise ImproperlyConfigured(f"{TASK_BACKEND} needs Django 6.0: upgrade, or use Celery")
+        if _is_our_class(backend):
+            queues += parse_task_entry(alias, entry)
+    return queues
+
+
+def parse_task_entry(alias: str, entry: Mapping[str, Any]) -> list[TaskQueueOptions]:
+    """Return the queues of one *entry* of TASKS."""
+    names = entry.get("QUEUES", ["default"])
+    is_list = isinstance(names, list | tuple | set | frozenset)
+    if not (is_list and names and all(isinstance(name, str) for name in names)):
+        raise ImproperlyConfigured(
+            f'TASKS[{alias!r}]["QUEUES"] must name each queue that the workers should serve, as '
+            f'in ["default"], and not be {names!r}'
+        )
+    chosen = entry.get("OPTIONS", {})
+    if not (
+        isinstance(chosen, dict)
+        and chosen.keys() <= DEFAULT_TASK_OPTIONS.keys()
+        and all(type(count) is int and count >= 1 for count in chosen.values())
+    ):
+        raise ImproperlyConfigured(
+            f'TASKS[{alias!r}]["OPTIONS"] must be a dict like {DEFAULT_TASK_OPTIONS}, with whole '
+            f"numbers from 1 up, and not {chosen!r}"
+        )
+    counts = DEFAULT_TASK_OPTIONS | chosen
+    return [
+        TaskQueueOptions(alias, name, counts["ATTEMPTS"], counts["CONCURRENCY"])
+        for name in dict.fromkeys(names)
+    ]
 
 
 def check_no_channel_hosts(config: Mapping[str, Any]) -> None:

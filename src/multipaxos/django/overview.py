@@ -1,4 +1,4 @@
-"""Gathers what the admin's page shows. It reads only statuses and known keys."""
+"""Gathers what the admin's page shows."""
 
 from collections.abc import Iterator
 from contextlib import closing
@@ -10,6 +10,7 @@ from multipaxos.client.lazy_store import open_database
 from multipaxos.django import jobs, options
 from multipaxos.django.cluster_status import fetch_statuses
 from multipaxos.django.copy_conditions import why_no_copies
+from multipaxos.django.queue_overview import read_queue_rows
 from multipaxos.django.stores import join_now, joined_store
 from multipaxos.health.alarms import alarm_sentences, warning_sentences
 from multipaxos.health.statuses import (
@@ -37,6 +38,8 @@ def read_overview() -> dict[str, Any]:
         alarms.append(f"The cache uses no local copies, because {reason}.")
     schedules = _schedule_rows()
     alarms += [row["alarm"] for row in schedules if row.get("alarm")]
+    queues = read_queue_rows()
+    alarms += [alarm for row in queues or () for alarm in row["alarms"]]
     return {
         "voters": [_voter_row(uid, response) for uid, response in sorted(responses.items())],
         "alarms": alarms,
@@ -45,6 +48,7 @@ def read_overview() -> dict[str, Any]:
             for label, size, limit in _size_rows(responses)
         ],
         "schedules": schedules,
+        "queues": queues,
     }
 
 
@@ -71,7 +75,7 @@ def _size_rows(responses: StatusResponses) -> Iterator[tuple[str, int, float | N
     newest = newest_status(statuses)
     yield "All data", newest.quota_used_bytes, bytes_max(statuses)
     sizes = dict(newest.database_bytes)
-    parts = {0: "dicts, locks and schedules"} | options.occupied_databases()
+    parts = {0: "dicts, locks, schedules and queues"} | options.occupied_databases()
     for number in sorted(parts | sizes):
         part = parts.get(number, "other data")
         limit = options.cache_bytes_max() if part == "cache" else None

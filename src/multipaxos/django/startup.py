@@ -28,7 +28,7 @@ class CannotJoinError(ImproperlyConfigured, CommandError):
 
 def middleware(get_response: Callable[..., Any]) -> NoReturn:
     """
-    Join the cluster and start the schedules, when a web server loads the project.
+    Join the cluster and start the schedules and tasks, when a web server loads the project.
 
     So a voter runs its server even if it gets no requests. The middleware then removes itself, and
     its position in ``MIDDLEWARE`` does not matter.

@@ -1,4 +1,4 @@
-"""Starts and stops the schedules at the right moments in the life of gunicorn and uvicorn."""
+"""Starts and stops schedules and tasks at the right moments for gunicorn and uvicorn."""
 
 import asyncio
 import atexit
@@ -13,7 +13,7 @@ from traceback import walk_stack
 from types import FrameType
 from typing import Any
 
-from multipaxos.django import jobs
+from multipaxos.django import jobs, options, workers
 from multipaxos.system.threads import start_daemon
 
 POLL_SECONDS = 0.1
@@ -22,7 +22,7 @@ POLL_SECONDS = 0.1
 @cache
 def run_schedules() -> None:
     """
-    Run the declared jobs in the processes of the web server that is loading the project.
+    Run the schedules and tasks in the processes of the web server that is loading the project.
 
     They must not run in gunicorn's master. It reaps every child, so a job would not see its
     commands fail. A program that becomes that master only later stops them at its first worker.
@@ -35,10 +35,10 @@ def run_schedules() -> None:
 
 
 def _start() -> None:
-    jobs.start_all()
+    jobs.start_all(options.task_queues())
     # The newest handler runs first, so the warning comes before the wait for the jobs.
-    atexit.unregister(jobs.warn_of_running_jobs)
-    atexit.register(jobs.warn_of_running_jobs)
+    atexit.unregister(workers.warn_of_running_jobs)
+    atexit.register(workers.warn_of_running_jobs)
     # A script may import uvicorn only after the project.
     if {"uvicorn", "django.core.asgi"} & sys.modules.keys() and find_spec("uvicorn"):
         _stop_with_uvicorn(import_module("uvicorn").Server)
@@ -63,7 +63,7 @@ def _new_worker() -> Any:
 
 def _stop_in_master() -> None:
     if _new_worker():
-        start_daemon(jobs.stop_all)
+        start_daemon(workers.stop_all)
 
 
 def _start_in_worker() -> None:
@@ -84,8 +84,8 @@ def _stop_with_uvicorn(server_class: Any) -> None:
     shut_down = server_class.shutdown
 
     async def shut_down_and_await_jobs(server: Any, *arguments: Any, **options: Any) -> None:
-        jobs.warn_of_running_jobs()
-        stopper = Thread(target=jobs.stop_all, daemon=True)
+        workers.warn_of_running_jobs()
+        stopper = Thread(target=workers.stop_all, daemon=True)
         stopper.start()
         await shut_down(server, *arguments, **options)
         while stopper.is_alive() and not server.force_exit:  # noqa: ASYNC110 - a signal sets it

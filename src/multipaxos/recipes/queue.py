@@ -24,6 +24,7 @@ from multipaxos.client.calls import to_strings
 from multipaxos.client.codecs.typed import TypedCodec
 from multipaxos.client.transport.backend import blocking, run_blocking
 from multipaxos.machines.pipelines import expect_result
+from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.base.recipe import RecipeOptions, StoreOrSession
 from multipaxos.recipes.base.worker import WorkerRecipe, check_count, check_job
 from multipaxos.recipes.execution.calls import RecipeCall
@@ -169,6 +170,10 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
 
     def report_failure(self, item: Item, error: BaseException) -> None:
         """Report that *item* is about to be kept as failed. Only subclasses do so."""
+
+    def closing_commands(self, item: Item) -> tuple[Command, ...]:  # noqa: ARG002 - for subclasses
+        """Return a subclass's commands for the write that records the end of a job."""
+        return ()
 
 
 class AsyncQueue(BaseQueue):

@@ -123,7 +123,8 @@ def test_a_project_without_the_admin_works_under_asgi(project):
 def test_the_store_warns_once_if_it_blocks_an_event_loop(project):
     printed = project.run_script("""
 from asgiref.sync import sync_to_async
-from hall.shared import Booking, book
+from hall.shared import Booking
+from hall.tasks import book
 
 async def view():
     await sync_to_async(book)("7F", Booking("Ada"))

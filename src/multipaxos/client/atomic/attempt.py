@@ -7,7 +7,7 @@ preserves these fields and the key's expiry. So an attempt tracks each object's 
 write replaces everything, as Redis's SET does.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -116,6 +116,8 @@ class Attempt:
         self._read_keys: set[str] = set()
         """The keys whose stored values the function has read, and not deleted since."""
         self.additions: list[Addition] = []
+        self.after_commit: list[Callable[[], object]] = []
+        """What the caller runs before its call returns, if this attempt is committed."""
         self.write_count = 0
         """How often the function has assigned, deleted or expired a key, or made an addition."""
         self.origins = OriginTable()

@@ -246,4 +246,6 @@ class AtomicCall:
         elif attempt:
             # A function that writes nothing is a read, and its caller may write what it has seen.
             self.recent_reads.remember(attempt.values_read())
+        for callback in attempt.after_commit if attempt else ():
+            callback()
         return self._result

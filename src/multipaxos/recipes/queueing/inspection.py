@@ -8,10 +8,11 @@ from typing import TypeVar
 from multipaxos.client.transport.backend import run_blocking
 from multipaxos.client.value import Store
 from multipaxos.machines.pipelines import expect_result
+from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.patterns import escape_pattern
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
-from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
+from multipaxos.recipes.queueing.layout import RETRIED, QueueLayout, Record, parse_record
 from multipaxos.recipes.queueing.old_items import OldItems, find_old_queues
 
 T = TypeVar("T")
@@ -110,15 +111,13 @@ class QueueInspector:
 
     def delete(self, numbers: Sequence[int]) -> int:
         """Delete the failed items *numbers*; return how many there were."""
-        layout = self._layout
-        count = 0
-        for chunk in _chunks(numbers):
-            deletion = ("DEL", *map(layout.failed_item, chunk))
-            with self._new_call() as call:
-                unlisting = ("ZREM", layout.failed, *map(str, chunk))
-                _, (_, removed) = run_blocking(call.transact({}, deletion, unlisting))
-            count += removed
-        return count
+        return sum(map(self._delete_chunk, _chunks(numbers)))
+
+    def _delete_chunk(self, numbers: Sequence[int]) -> int:
+        while failures := self._read_failures(numbers):
+            if self._remove_failed([*failures], ("DEL", *map(self._layout.history, failures))):
+                return len(failures)
+        return 0
 
     def _retry_chunk(self, numbers: Sequence[int]) -> int:
         layout = self._layout
@@ -127,19 +126,27 @@ class QueueInspector:
             records = [
                 Record(each.number, now_ms, 0, 0, each.text) for _, each in failures.values()
             ]
-            keys = [*map(layout.failed_item, failures)]
-            with self._new_call() as call:
-                transaction = call.transact(
-                    {},
-                    ("DEL", *keys),
-                    ("ZREM", layout.failed, *map(str, failures)),
-                    ("RPUSH", layout.waiting, *(record.serialized for record in records)),
-                    layout.wake_workers(self._runner.new_id()),
-                    conditions=[expect_result(("EXISTS", *keys), len(keys))],
-                )
-                if run_blocking(transaction).result is not None:
-                    return len(records)
+            if self._remove_failed(
+                [*failures],
+                *(("RPUSHX", layout.history(number), RETRIED) for number in failures),
+                ("RPUSH", layout.waiting, *(record.serialized for record in records)),
+                layout.wake_workers(self._runner.new_id()),
+            ):
+                return len(records)
         return 0
+
+    def _remove_failed(self, numbers: Sequence[int], *commands: Command) -> bool:
+        """Remove the items and run *commands*, unless one of the items is no longer failed."""
+        keys = [*map(self._layout.failed_item, numbers)]
+        with self._new_call() as call:
+            transaction = call.transact(
+                {},
+                ("DEL", *keys),
+                ("ZREM", self._layout.failed, *map(str, numbers)),
+                *commands,
+                conditions=[expect_result(("EXISTS", *keys), len(keys))],
+            )
+            return run_blocking(transaction).result is not None
 
     def _read_claims(self) -> tuple[int, int, list[float]]:
         """Count the running and the abandoned items; also return due times of the latter."""

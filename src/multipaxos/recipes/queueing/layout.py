@@ -8,6 +8,7 @@ from multipaxos.machines.keyspace.lock_records import NEW_ITEM_PREFIX, QUEUE_WAK
 from multipaxos.machines.state_machine import Command
 
 WAKE_TTL_MS = "1000"
+RETRIED = "retried"
 
 _RECORD = re.compile(r"([0-9]{1,20}) ([0-9]{1,20}) ([0-9]{1,20}) ([0-9]{1,20}) (.*)", re.DOTALL)
 
@@ -102,6 +103,14 @@ class QueueLayout:
     def failed_item(self, number: int | str) -> str:
         """Return the key of a string: a line with the item's error, followed by its record."""
         return f"{self.failed}/{number}"
+
+    def history(self, number: int | str) -> str:
+        """
+        Return the key of a list in which a subclass of the queue may record an item's attempts.
+
+        When an operator retries a failed item, RETRIED is appended. Deleting it deletes the list.
+        """
+        return f"{self.key}/#history/{number}"
 
     def claimed(self, claim: str) -> str:
         """Return the key of the list of the records that *claim* holds."""

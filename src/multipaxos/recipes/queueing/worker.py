@@ -51,6 +51,9 @@ class WorkerQueue(Protocol):
     def report_failure(self, item: Item, error: BaseException) -> None:
         """Report that *item* is about to be kept as failed."""
 
+    def closing_commands(self, item: Item) -> tuple[Command, ...]:
+        """Return further commands for the write that records the end of the job for *item*."""
+
 
 class _Condition:
     """Lets one thread or task wait for something that others change."""
@@ -111,6 +114,16 @@ class QueueWorker(Worker):
             self._start_jobs(claim)
             self.errors.forget()
 
+    async def run_next_job(self) -> bool:
+        """Without the loops, run the job for one due item; return False if there is none."""
+        with RecipeCall(self.runner, self.runner.call_limiter, 0) as call:
+            claim = await self._claimer.wait_for_claim(lambda: 1, call)
+        if claim is None:
+            return False
+        (stored,) = claim.stored_records
+        await self._record([Ending(claim, stored, await self._run_job(claim, stored))])
+        return True
+
     async def wind_down(self) -> None:
         """Wait until the running jobs have ended, and that is recorded."""
         await self._slots.wait_until(lambda: not self._running)
@@ -152,6 +165,10 @@ class QueueWorker(Worker):
         record = parse_record(stored_record)
         record = record._replace(deaths=record.deaths + claim.name.deaths)
         item = replace(self.queue.make_item(record, claim), _is_for_job=True)
+        commands = await self._attempt(item, record, stored_record)
+        return *commands, *self.queue.closing_commands(item)
+
+    async def _attempt(self, item: Item, record: Record, stored_record: str) -> tuple[Command, ...]:
         if record.deaths >= DEATHS_MAX:
             return self._fail(item, record, WorkerDiedError(f"{record.deaths} workers have died"))
         try:

@@ -1,0 +1,130 @@
+"""One attempt at a task: it calls the function, sends the signals and extends the history."""
+
+import time
+from contextlib import suppress
+from dataclasses import replace
+from traceback import format_exception
+from typing import Any
+
+from django.tasks import Task, TaskContext, TaskResult
+from django.tasks.signals import task_finished, task_started
+from django.utils.json import normalize_json
+
+from multipaxos.client import ClientError
+from multipaxos.django.options import TaskQueueOptions
+from multipaxos.django.stores import store
+from multipaxos.django.tasking.history import Attempt, History, Message, import_task, to_datetime
+from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.base.worker import is_caused_by_exit
+from multipaxos.recipes.queueing.item import Item
+
+RESULT_TTL_MS = 24 * 3600 * 1000
+RESULT_BYTES_MAX = 2**20
+"""The results of many tasks share a write, which must also fit into a full store's reserve."""
+TRACEBACK_CHARACTERS_MAX = 32_000
+
+
+class TaskRun:
+    """
+    The attempt of the worker *worker_id* at *item*, whose history has the key *history_key*.
+
+    A result's id is the item's number.
+    """
+
+    def __init__(
+        self, item: Item, queue: TaskQueueOptions, *, history_key: str, worker_id: str
+    ) -> None:
+        self.has_started = False
+        """False if the attempt has failed before the task's function was called."""
+        self.has_ended = False
+        """Whether the task has succeeded, or has failed for good."""
+        self.result: TaskResult | None = None
+        self.closing_commands: list[Command] = []
+        """For the queue's write that finishes the item, or keeps it."""
+        self._item = item
+        self._queue = queue
+        self._key = history_key
+        self._attempt = Attempt(token=item.token, worker_id=worker_id, started_at=time.time())
+
+    def run(self) -> None:
+        """Run the task. Raises what it raises, or what has kept it from starting."""
+        message = Message.parse(self._item.text)
+        task = load_task(message, self._queue)
+        history = self._record_start(message)
+        self.has_started = True
+        result = self.result = history.result(task, str(self._item.number))
+        send_signal(task_started, result)
+        context = [TaskContext(task_result=result)] if task.takes_context else []
+        try:
+            return_value = normalize_json(task.call(*context, *result.args, **result.kwargs))
+            ending = self._ending("SUCCESSFUL", return_value=return_value)
+            if len(ending.serialized) > RESULT_BYTES_MAX:
+                raise ValueError("the task has returned over 1 MiB of JSON")  # noqa: TRY301
+        except BaseException as error:
+            if not is_caused_by_exit(error):
+                is_last = history.failures + 1 >= self._queue.attempts
+                self._end(task, history, self._failure("FAILED" if is_last else "READY", error))
+            raise
+        self._end(task, history, ending)
+        self.closing_commands.append(("PEXPIRE", self._key, str(RESULT_TTL_MS)))
+
+    def give_up(self, error: BaseException) -> None:
+        """Record that the task has failed with *error*, without being started again."""
+        ending = replace(self._failure("FAILED", error), worker_id=None, started_at=None)
+        try:
+            history = History.parse(store.call("LRANGE", self._key, 0, -1))
+            task = load_task(history.message, self._queue)
+        except Exception:  # noqa: BLE001 - there is no result to send with the signal
+            self.closing_commands.append(("RPUSHX", self._key, ending.serialized))
+        else:
+            self._end(task, history, ending)
+
+    def _record_start(self, message: Message) -> History:
+        """Return the history with this attempt. Raises ClientError if it cannot be read."""
+        is_first_attempt = False
+        with suppress(ClientError):  # A full store must not keep the task from running.
+            length = store.call("RPUSHX", self._key, self._attempt.serialized)
+            is_first_attempt = length == 2  # noqa: PLR2004 - the message and this entry
+        entries = () if is_first_attempt else store.call("LRANGE", self._key, 0, -1)
+        history = History.parse(entries) if entries else History(message)
+        history.add(self._attempt)
+        return history
+
+    def _ending(self, status: str, **outcome: Any) -> Attempt:
+        return replace(self._attempt, status=status, ended_at=time.time(), **outcome)
+
+    def _failure(self, status: str, error: BaseException) -> Attempt:
+        return self._ending(
+            status,
+            error_class=f"{type(error).__module__}.{type(error).__qualname__}",
+            traceback="".join(format_exception(error))[-TRACEBACK_CHARACTERS_MAX:],
+        )
+
+    def _end(self, task: Task, history: History, ending: Attempt) -> None:
+        history.add(ending)
+        self.has_ended = ending.status != "READY"
+        self.result = history.result(task, str(self._item.number))
+        append = ("RPUSHX", self._key, ending.serialized)
+        self.closing_commands.append(append)
+        if not self.has_ended:
+            return
+        # A receiver may read the result, or tell others to. Django's own receiver only logs.
+        if len(task_finished.receivers) > 1:
+            with suppress(ClientError):
+                store.call(*append)
+                self.closing_commands.remove(append)
+        send_signal(task_finished, self.result)
+
+
+def load_task(message: Message, queue: TaskQueueOptions) -> Task:
+    """Return the task of *message* as it was enqueued. Raises like ``import_task``."""
+    run_after = to_datetime(message.run_after)
+    task = import_task(message.task)
+    if (task.backend, task.queue_name, task.run_after) == (queue.alias, queue.name, run_after):
+        return task
+    return task.using(backend=queue.alias, queue_name=queue.name, run_after=run_after)
+
+
+def send_signal(signal: Any, result: TaskResult) -> None:
+    """Send *signal*. A receiver's exception is logged, and does not affect the task."""
+    signal.send_robust(type(result.task.get_backend()), task_result=result)

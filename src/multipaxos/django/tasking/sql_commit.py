@@ -1,0 +1,28 @@
+"""Delays an action until the caller's SQL transactions are committed."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from django.db import connections
+
+
+def after_sql_commit(action: Callable[[], None]) -> None:
+    """Call *action* once all open transactions are committed; never, if one is rolled back."""
+    pending = {*filter(_will_commit, connections.all(initialized_only=True))}
+    if not pending:
+        action()
+
+    def note_commit(connection: Any) -> None:
+        pending.discard(connection)
+        if not pending:
+            action()
+
+    for connection in [*pending]:
+        connection.on_commit(partial(note_commit, connection))
+
+
+def _will_commit(connection: Any) -> bool:
+    # Django's TestCase wraps each test in a transaction that it never commits.
+    is_in_test = any(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+    return connection.in_atomic_block and not is_in_test

@@ -1,0 +1,565 @@
+"""The backend of Django's tasks. On an older Django, CI's part "newest-python" runs these tests."""
+
+import re
+import signal
+
+import django
+import pytest
+from tests.live.django.project import DjangoProject
+from tests.live.join_harness import poll_until
+from tests.live.test_join_guide import check_django_project
+
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.skipif(django.VERSION < (6, 0), reason="django.tasks needs Django 6.0"),
+]
+
+TASKS = """
+import asyncio, os, signal, threading, time
+from django.contrib.auth.models import Group
+from django.db import connection
+from django.db.backends.signals import connection_created
+
+@task
+def add(first, second=0):
+    return first + second
+
+@task(takes_context=True)
+async def describe(context):
+    await asyncio.sleep(0)
+    return context.attempt, context.task_result.id, context.task_result.status
+
+@task(takes_context=True)
+def flaky(context, failures):
+    if context.attempt <= failures:
+        raise OSError(f"trouble {context.attempt}")
+    return context.attempt
+
+@task
+def wait_for(name):
+    print(f"waits for {name} in {os.getpid()}.", flush=True)
+    while not os.path.exists(name):
+        time.sleep(0.05)
+    print(f"has found {name}", flush=True)
+
+@task(takes_context=True)
+def die(context, deaths):
+    if context.attempt <= deaths:
+        os.kill(os.getpid(), signal.SIGKILL)
+    return context.attempt
+
+@task
+def group_names():
+    return [group.name for group in Group.objects.all()]
+
+@task
+def unfit(kind):
+    return {"set": {1}, "long": "x" * 2**20}[kind]
+
+@task
+def chain():
+    add.enqueue(1)
+"""
+HELPERS = """
+from datetime import timedelta
+from django.contrib.auth.models import Group
+from django.db import transaction
+from django.tasks import default_task_backend as backend, signals, task_backends
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
+from django.utils import timezone
+from hall.shared import Booking, seats
+from hall.tasks import *
+from multipaxos.django import jobs, options, workers
+from multipaxos.django.tasking import queue as queue_module
+from multipaxos.recipes.queueing.inspection import QueueInspector
+
+queue = queue_module.task_queue(options.task_queues()[0])
+queue._retry_seconds = 0
+inspector = QueueInspector(store, queue.key)
+heard = []
+
+def listen():
+    for name in ("enqueued", "started", "finished"):
+        def note(sender, task_result, name=name, **_):
+            stored = backend.get_result(task_result.id)
+            heard.append((name, sender.__name__, task_result.status, stored.status))
+        getattr(signals, f"task_{name}").connect(note, weak=False)
+
+def start_workers():
+    jobs.start_all(options.task_queues())
+
+def ended(result):
+    wait_until(lambda: result.refresh() or result.is_finished)
+    return result
+
+def seconds_to_live(result):
+    return store.call("TTL", queue.layout.history(result.id))
+"""
+SHORT_LEASES = """
+from multipaxos.recipes import Queue
+Queue.__init__ = __import__("functools").partialmethod(Queue.__init__, lease_seconds=1)
+"""
+
+
+class TasksProject(DjangoProject):
+    def __init__(self, machine):
+        super().__init__(machine, uses_celery=False)
+        self.append("hall/tasks.py", TASKS)
+        (machine.folder / "hall/schedules.py").unlink()
+
+    def set_entry(self, **entry):
+        self.configure(f"TASKS['default'] |= {entry!r}")
+
+    def run(self, source):
+        return self.run_script(HELPERS + source)
+
+    def start_worker(self, options=""):
+        worker = self.start(f"python manage.py runschedules {options}", peers=self.peers)
+        worker.wait_for("Running the queues")
+        return worker
+
+    def create_file(self, name):
+        (self.machine.folder / name).touch()
+
+
+@pytest.fixture
+def project(machine):
+    return TasksProject(machine)
+
+
+def test_the_guides_project_sends_its_tickets_from_the_web_server(machine):
+    check_django_project(machine, uses_celery=False)
+
+
+# ---------------------------------------------------------------------------------------- features
+
+
+def test_a_result_follows_its_task_and_each_step_is_signalled(project):
+    project.run("""
+listen()
+result = wait_for.enqueue("go")
+assert backend.get_result(result.id) == result
+assert (result.status, result.attempts, result.started_at) == ("READY", 0, None)
+
+start_workers()
+wait_until(lambda: len(heard) == 2)
+result.refresh()
+assert (result.status, result.attempts, result.finished_at) == ("RUNNING", 1, None)
+open("go", "w").close()
+workers.stop_all()
+
+assert ended(result).started_at == result.last_attempted_at and result.finished_at.tzinfo
+assert heard == [
+    ("enqueued", "TaskBackend", "READY", "READY"),
+    ("started", "TaskBackend", "RUNNING", "RUNNING"),
+    ("finished", "TaskBackend", "SUCCESSFUL", "SUCCESSFUL"),
+], heard
+for wrong_id in ("1", "", "../x", "9" * 100_000, None):
+    with raises(TaskResultDoesNotExist, ""):
+        backend.get_result(wrong_id)
+""")
+
+
+def test_arguments_async_tasks_and_the_context(project):
+    project.run("""
+start_workers()
+signals.task_started.connect(lambda **_: 1 / 0, weak=False)
+
+assert ended(add.enqueue((1, None), second=[b"x"])).return_value == [1, None, "x"]
+result = ended(asyncio.run(describe.aenqueue()))
+assert result.return_value == [1, result.id, "RUNNING"]
+assert asyncio.run(describe.aget_result(result.id)) == result
+""")
+
+
+def test_run_after_delays_a_task_and_queue_name_chooses_its_queue(project):
+    project.set_entry(QUEUES=["default", "mails"])
+
+    project.run("""
+tomorrow = timezone.now() + timedelta(days=1)
+late = add.using(run_after=tomorrow).enqueue(1)
+soon = add.using(run_after=timezone.now() + timedelta(seconds=0.2), queue_name="mails").enqueue(2)
+past = add.using(run_after=tomorrow - timedelta(days=2)).enqueue(3)
+assert store.keys("django-tasks/default/mails/#history/*")[0].endswith(soon.id)
+
+start_workers()
+
+assert ended(past).return_value == 3
+assert ended(soon).started_at >= soon.task.run_after
+assert add.get_result(soon.id).task == soon.task
+assert add.get_result(late.id) == late and seconds_to_live(late) == -1
+""")
+
+
+def test_what_no_worker_could_run_is_refused(project):
+    project.run("""
+def plain():
+    pass
+
+for enqueue, error, text in [
+    (lambda: add.using(priority=1), InvalidTask, "priority"),
+    (lambda: add.using(queue_name="other"), InvalidTask, "not valid"),
+    (lambda: add.enqueue({1}), TypeError, "Unsupported type"),
+    (task(plain).enqueue, InvalidTask, "No worker could import"),
+]:
+    with raises(error, text):
+        enqueue()
+assert not store.keys("django-tasks*")
+""")
+
+
+@pytest.mark.parametrize(
+    "entry, problem",
+    [
+        ({"QUEUES": []}, "must name each queue"),
+        ({"QUEUES": "default"}, "must name each queue"),
+        ({"OPTIONS": {"ATTEMPTS": 0}}, "whole numbers from 1 up"),
+        ({"OPTIONS": {"RETRIES": 1}}, "must be a dict like"),
+    ],
+)
+def test_an_empty_list_of_queues_and_wrong_options_are_refused(project, entry, problem):
+    (project.machine.folder / "hall/urls.py").write_text("urlpatterns = []")
+    project.set_entry(**entry)
+
+    assert problem in project.run_failing("python manage.py check").partition("E010")[2]
+
+
+def test_enqueue_also_refuses_an_empty_list_of_queues(project):
+    project.set_entry(QUEUES=[])
+
+    project.run_script("""
+from hall.tasks import add
+with raises(django.core.exceptions.ImproperlyConfigured, "must name each queue"):
+    add.enqueue(1)
+""")
+
+
+# ------------------------------------------------------------------------------------ transactions
+
+
+def test_enqueue_is_committed_with_an_atomic_function_and_signals_once_afterwards(project):
+    project.run("""
+listen()
+runs = []
+
+@store.atomic
+def book_late(seat, fails):
+    result = add.enqueue(1)
+    runs.append(len(heard))
+    seats.setdefault(seat, Booking("Ada"))
+    if fails:
+        raise OSError
+    return result
+
+with raises(OSError, ""):
+    book_late("1A", True)
+assert not (heard or seats or store.keys("django-tasks*"))
+
+runs.clear()
+result = book_late("1B", False)
+assert len(runs) > 1 and not any(runs)
+assert heard == [("enqueued", "TaskBackend", "READY", "READY")]
+assert [each.id for each in backend.run_queued()] == [result.id] and "1B" in seats
+
+store.set(queue.layout.waiting, "not a list")
+with raises(ClientError, "WRONGTYPE"):
+    book_late("1C", False)
+assert "1C" not in seats and len(heard) == 3
+""")
+
+
+def test_enqueue_waits_for_all_sql_transactions_unless_it_is_in_an_atomic_function(project):
+    project.configure("DATABASES['other'] = DATABASES['default'] | {'NAME': ':memory:'}")
+    project.start("python manage.py migrate").finish()
+
+    project.run("""
+listen()
+with transaction.atomic():
+    with transaction.atomic("other"):
+        result = group_names.enqueue()
+    Group.objects.create(name="new")
+    assert not (heard or len(queue))
+assert len(heard) == 1
+assert [(each.id, each.return_value) for each in backend.run_queued()] == [(result.id, ["new"])]
+
+for outer, inner in [("default", "default"), ("default", "other"), ("other", "default")]:
+    with transaction.atomic(outer), transaction.atomic(inner):
+        add.enqueue(1)
+        transaction.set_rollback(True, inner)
+assert len(queue) == 0
+
+with transaction.atomic():
+    book("1A", Booking("Ada"))
+    assert len(queue) == 1
+""")
+
+
+# ---------------------------------------------------------------------------------- where they run
+
+
+def test_runschedules_takes_queues_and_a_concurrency_and_finishes_its_tasks(project):
+    project.set_entry(QUEUES=["default", "slow"])
+    project.configure("MULTIPAXOS_WEB_SCHEDULES = False")
+    project.start("gunicorn hall.wsgi --bind 127.0.0.1:8000", peers=project.peers)
+    worker = project.start_worker("--queue slow --concurrency 3")
+    project.run("""
+add.enqueue(1)
+for _ in range(4):
+    wait_for.using(queue_name="slow").enqueue("go")
+""")
+    worker.wait_for("waits for go", times=3)
+
+    worker.process.terminate()
+    worker.wait_for("Stopping")
+    project.run("assert [len(each) for each in backend._queues.values()] == [1, 4]")
+    project.create_file("go")
+
+    assert worker.finish().count("has found go") == 3
+    project.run("assert [len(each) for each in backend._queues.values()] == [1, 1]")
+    assert "no queue 'fast'" in project.run_failing("python manage.py runschedules --queue fast")
+    assert "at least 1" in project.run_failing("python manage.py runschedules --concurrency 0")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "gunicorn hall.wsgi --preload --bind 127.0.0.1:8000",
+        "gunicorn hall.wsgi --worker-class gevent --bind 127.0.0.1:8000",
+        "uvicorn hall.asgi:application --port 8000",
+    ],
+)
+def test_a_web_servers_worker_runs_tasks_and_waits_for_them_at_sigterm(project, command):
+    project.set_entry(OPTIONS={"CONCURRENCY": 2})
+    web = project.start(command, peers=project.peers)
+    project.run("wait_for.enqueue('go'), wait_for.enqueue('go')")
+    web.wait_for("waits for go", times=2)
+
+    web.process.terminate()
+    web.wait_for("waits for the job 'django-tasks/default/default'")
+    project.create_file("go")
+    poll_until(lambda: web.process.poll() is not None)
+
+    assert web.printed.count("has found go") == 2
+    assert "uvicorn" in command or f"in {web.process.pid}." not in web.printed
+    project.run("assert len(queue) == 0")
+
+
+def test_sql_connections_are_closed_after_each_task(project):
+    project.start("python manage.py migrate").finish()
+
+    project.run("""
+opened = []
+connection_created.connect(lambda connection, **_: opened.append(connection), weak=False)
+start_workers()
+
+assert ended(group_names.enqueue()).return_value == []
+assert [each.connection for each in opened] == [None]
+""")
+
+
+TESTS = """
+from django.contrib.auth.models import Group
+from django.db import transaction
+from django.tasks import default_task_backend
+from django.test import TestCase
+from hall.tasks import chain, flaky, group_names
+
+class Tests(TestCase):
+    def test_tasks_wait_and_then_see_the_rows_of_the_test(self):
+        with transaction.atomic():
+            Group.objects.create(name="new")
+            result = group_names.enqueue()
+        chain.enqueue()
+        flaky.enqueue(1)
+        self.client.get("/admin/")
+        self.assertEqual(group_names.get_result(result.id).status, "READY")
+
+        results = default_task_backend.run_queued()
+
+        self.assertEqual([each.task.name for each in results], ["group_names", "chain", "flaky", "add"])
+        self.assertEqual(results[2].status, "FAILED")
+        self.assertEqual(group_names.get_result(result.id).return_value, ["new"])
+        self.assertEqual(Group.objects.count(), 1)
+        chain.enqueue()
+
+    def test_the_next_test_begins_without_tasks(self):
+        self.assertEqual(default_task_backend.run_queued(), [])
+"""
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["python manage.py test", "python manage.py test --parallel 2", "pytest --ds hall.settings"],
+)
+def test_in_tests_a_task_is_queued_at_once_and_one_call_runs_it(project, command):
+    (project.machine.folder / "test_hall.py").write_text(TESTS)
+
+    assert re.search("Ran 3 tests|3 passed", project.start(command).finish())
+
+
+# ---------------------------------------------------------------------------------------- failures
+
+
+def test_a_task_that_raises_has_failed_and_an_operator_can_retry_it(project):
+    printed = project.run("""
+logging.basicConfig()
+listen()
+result = flaky.enqueue(1)
+backend.run_queued()
+result.refresh()
+(error,) = result.errors
+assert (result.status, result.attempts, error.exception_class) == ("FAILED", 1, OSError)
+assert "trouble 1" in error.traceback and result.finished_at
+assert heard[-1] == ("finished", "TaskBackend", "FAILED", "FAILED")
+assert inspector.failed_numbers() == [int(result.id)]
+
+inspector.retry([int(result.id)])
+assert inspector.delete([int(result.id)]) == 0
+result.refresh()
+assert (result.status, result.finished_at, seconds_to_live(result)) == ("READY", None, -1)
+backend.run_queued()
+assert (ended(result).return_value, result.errors) == (2, [error])
+
+for kind, text in [("set", "Unsupported type"), ("long", "over 1 MiB")]:
+    unfit.enqueue(kind)
+    assert text in backend.run_queued()[0].errors[0].traceback
+""")
+
+    assert re.search(r"path=hall.tasks.flaky state=FAILED\nTraceback", printed)
+
+
+def test_an_option_allows_more_attempts_also_after_a_retry_by_an_operator(project):
+    project.set_entry(OPTIONS={"ATTEMPTS": 3})
+
+    project.run("""
+listen()
+start_workers()
+result = ended(flaky.enqueue(5))
+assert (result.status, result.attempts, len(result.errors)) == ("FAILED", 3, 3)
+wait_until(inspector.failed_numbers)
+assert [name for name, *_ in heard if name != "enqueued"] == ["started"] * 3 + ["finished"]
+
+inspector.retry([int(result.id)])
+assert (ended(result).return_value, len(result.errors)) == (6, 5)
+
+workers.stop_all()
+queue._retry_seconds = 1000
+result = flaky.enqueue(1)
+backend.run_queued()
+result.refresh()
+assert (result.status, len(result.errors), result.finished_at) == ("READY", 1, None)
+""")
+
+
+@pytest.mark.parametrize("deaths", [1, 5])
+def test_a_task_whose_worker_has_died_runs_again_until_the_fifth_death(project, deaths):
+    project.configure(SHORT_LEASES)
+    keeper = project.start_script("store.get('up'); print('up'); time.sleep(1000)")
+    keeper.wait_for("up")
+    result_id = project.run(f"print('id', die.enqueue({deaths}).id)").partition("id ")[2].split()[0]
+
+    for _ in range(deaths):
+        worker = project.start("python manage.py runschedules", peers=project.peers)
+        assert poll_until(worker.process.poll) == -signal.SIGKILL
+
+    project.run(f"""
+start_workers()
+result = ended(die.get_result("{result_id}"))
+if {deaths} == 1:
+    assert (result.return_value, result.errors, len(set(result.worker_ids))) == (2, [], 2)
+else:
+    assert (result.status, result.attempts) == ("FAILED", 5)
+    assert result.errors[0].exception_class.__name__ == "WorkerDiedError"
+""")
+
+
+def test_a_task_that_cannot_be_imported_gets_ten_attempts(project):
+    project.run("""
+import hall.tasks
+lost, found = add.enqueue(1), flaky.enqueue(0)
+imports = []
+
+def import_late(name):
+    imports.append(name)
+    if name == "flaky" and imports.count(name) >= 10:
+        return flaky
+    raise AttributeError(name)
+
+del hall.tasks.add, hall.tasks.flaky
+hall.tasks.__getattr__ = import_late
+backend.run_queued()
+hall.tasks.add = add
+
+assert (ended(found).return_value, found.errors) == (1, [])
+assert (ended(lost).status, lost.attempts, lost.errors[0].exception_class) == ("FAILED", 0, ImportError)
+(failed,) = inspector.read_status(now=time.time(), failed_items_max=9).failed_items
+assert (failed.number, failed.attempts) == (int(lost.id), 10)
+""")
+
+
+def test_an_item_that_names_no_task_is_not_called(project):
+    project.run("""
+queue.put('{"task": "os.mkdir", "args": ["made"], "kwargs": {}, "enqueued_at": 0}')
+queue.put("no JSON")
+
+assert backend.run_queued() == []
+assert len(inspector.failed_numbers()) == 2 and not os.path.exists("made")
+assert not store.keys("*#history*")
+""")
+
+
+def test_a_result_expires_after_a_day_and_a_failed_task_after_30_days(project):
+    project.run("""
+done, old, recent = add.enqueue(1), flaky.enqueue(1), flaky.enqueue(1)
+backend.run_queued()
+assert round(seconds_to_live(done) / 3600) == 24
+for result, days in [(old, 30.1), (recent, 29.9)]:
+    store.call("ZADD", queue.layout.failed, int(1000 * (time.time() - days * 86400)), result.id)
+
+queue_module.EXPIRY_INTERVAL_SECONDS = 0.2
+start_workers()
+
+wait_until(lambda: inspector.failed_numbers() == [int(recent.id)])
+assert ended(recent).status == "FAILED" and not store.keys(f"*{old.id}*")
+""")
+
+
+def test_in_an_outage_enqueue_fails_as_sessions_do_and_a_running_task_is_finished(project):
+    project.run("""
+result = wait_for.enqueue("go")
+start_workers()
+wait_until(lambda: result.refresh() or result.status == "RUNNING")
+outage_module.OUTAGE_SECONDS = 0
+
+with outage():
+    open("go", "w").close()
+    store.timeout_seconds = 0.2
+    while not outages._silence:
+        with raises(ClientError, ""):
+            add.enqueue(1)
+    store.timeout_seconds = 100
+    for call in (add.enqueue, transaction.atomic(add.enqueue), result.refresh):
+        with raises(ClientError, "the cluster has not answered for"):
+            call()
+
+assert (ended(result).status, result.attempts) == ("SUCCESSFUL", 1)
+assert ended(add.enqueue(2)).return_value == 2
+""")
+
+
+def test_a_full_store_refuses_enqueue_and_lets_tasks_finish(project):
+    project.run("""
+import subprocess, sys
+results = [add.enqueue("x" * 10_000, "y"), flaky.enqueue(1)]
+store.set("filler", "x" * 2**21)
+command = [sys.executable, "-m", "multipaxos", "quota", "1"]
+subprocess.run(command, check=True)
+
+for enqueue in (lambda: add.enqueue(1), lambda: book("1A", Booking("Ada"))):
+    with raises(ClientError, "OOM"):
+        enqueue()
+start_workers()
+
+assert [(ended(each).status, each.attempts) for each in results] == [("SUCCESSFUL", 1), ("FAILED", 1)]
+assert len(store.keys("*#history*")) == 2
+""")
