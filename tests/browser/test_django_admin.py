@@ -24,8 +24,24 @@ def invoices(due, token):
 def prices(due, token):
     raise OSError("<h1>Bad Gateway</h1>")
 """
+QUEUES = """
+from multipaxos.recipes import Queue
+
+def send(item):
+    raise OSError(f"550 no such user: {item.text.partition(' ')[2]}")
+
+mails = Queue(store, key="mails", attempts=1)
+mails.start(send)
+for name in ("ada", "bob", "eve"):
+    mails.put(f"to <{name}@example.org>")
+wait_until(lambda: not len(mails))
+mails.stop()
+thumbnails = Queue(store, key="thumbnails")
+for number in range(12):
+    thumbnails.put(f"{number}.png", delay_seconds=3600 * (number > 8))
+"""
 LENGTHEN_KEYS = """
-for (const cell of document.querySelectorAll("#schedules th[scope=row], #alarms td")) {
+for (const cell of document.querySelectorAll("#cluster .long")) {
   cell.textContent += "x".repeat(500);
 }
 const boxes = [...document.querySelectorAll("#cluster .module"), document.documentElement];
@@ -50,6 +66,7 @@ def start_site(machine):
     for entry, directory in zip(others, "bc", strict=True):
         machine.start("-c", COUNT_STARTS_PROGRAM, **cluster, me=entry, state_dir=directory)
     poll_until(lambda: http_post(project.port, "/seats/7F", '{"who": "Ada"}'))
+    project.start_script(QUEUES, **cluster, me=first, state_dir="a").finish()
     return f"http://127.0.0.1:{project.port}/admin/"
 
 
@@ -77,7 +94,7 @@ def test_only_a_superuser_sees_the_cluster_even_while_a_voter_is_frozen(machine)
 
         poll_until(shows_all)
 
-    with running_browser(machine.folder, width=1440, height=1090) as driver:
+    with running_browser(machine.folder, width=1440, height=1540) as driver:
         assert "Password" in text_at(driver, page)
         log_in(driver, index, "bob")
         assert "Cluster" not in text_at(driver, index)
@@ -93,9 +110,15 @@ def test_only_a_superuser_sees_the_cluster_even_while_a_voter_is_frozen(machine)
             "does not answer",
             "One more failure",
             "'prices' has failed: OSError: <h1>Bad Gateway</h1>",
+            "OSError: 550 no such user: <ada@example.org>",
         )
         if picture := os.environ.get("DJANGO_ADMIN_PICTURE"):
             driver.save_screenshot(picture)
 
         overflow = driver.execute_script(LENGTHEN_KEYS)
         assert overflow == 0
+
+        for label, message in [("Retry", "retried: 1."), ("Delete all", "deleted: 2.")]:
+            driver.find_element(By.XPATH, f"//button[.='{label}']").click()
+            poll_until(lambda: message in driver.page_source)  # noqa: B023
+        assert "mails 1 0 0 0" in text_at(driver, page)

@@ -172,7 +172,7 @@ TIERS = {
         Part("teaching", (Tests(TEACHING),)),
         Part("search-sample", (Tests(SEARCHES),)),
         Part("browser", (Tests(_paths("browser")),)),
-        # This Python also gets the newest Django.
+        # This Python also gets the newest Django, which the tests of Django's tasks need.
         _with_versions(
             "newest-python",
             NEWEST_FOR_CI,

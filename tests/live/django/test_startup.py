@@ -229,3 +229,22 @@ def test_an_orderly_stop_prints_no_traceback(project, worker_class, preload):
     web.process.terminate()
 
     assert "Traceback" not in web.finish().partition("Handling signal: term")[2]
+
+
+def test_only_a_project_with_our_task_backend_needs_django_6(project):
+    project.run_script("""
+import sys
+from django.conf import settings
+from multipaxos.django import checks, jobs, options, overview
+
+assert not checks.check_settings()
+jobs.start_all(options.task_queues())
+overview.read_overview()
+assert not [name for name in sys.modules if name.startswith("multipaxos.django.task")]
+
+settings.TASKS = {"default": {"BACKEND": "multipaxos.django.tasks.Backend"}}
+assert options.TASK_BACKEND in checks.check_settings()[0].msg
+settings.TASKS = {"default": {"BACKEND": options.TASK_BACKEND}}
+django.VERSION = (5, 2, 0, "final", 0)
+assert "needs Django 6.0" in checks.check_settings()[0].msg
+""")

@@ -57,6 +57,10 @@ def unfit(kind):
     return {"set": {1}, "long": "x" * 2**20}[kind]
 
 @task
+def interrupt():
+    signal.raise_signal(signal.SIGINT)
+
+@task
 def chain():
     add.enqueue(1)
 """
@@ -96,8 +100,9 @@ def seconds_to_live(result):
     return store.call("TTL", queue.layout.history(result.id))
 """
 SHORT_LEASES = """
+from functools import partialmethod
 from multipaxos.recipes import Queue
-Queue.__init__ = __import__("functools").partialmethod(Queue.__init__, lease_seconds=1)
+Queue.__init__ = partialmethod(Queue.__init__, lease_seconds=1)
 """
 
 
@@ -132,6 +137,19 @@ def test_the_guides_project_sends_its_tickets_from_the_web_server(machine):
 
 
 # ---------------------------------------------------------------------------------------- features
+
+
+def test_a_result_is_stored_by_the_write_that_finishes_its_item(project):
+    project.run("""
+result = add.enqueue(1)
+commands = []
+call = store.call
+store.call = lambda *command: commands.append(command[0]) or call(*command)
+
+backend.run_queued()
+
+assert commands == ["RPUSHX"] and ended(result).return_value == 1
+""")
 
 
 def test_a_result_follows_its_task_and_each_step_is_signalled(project):
@@ -376,7 +394,8 @@ class Tests(TestCase):
 
         results = default_task_backend.run_queued()
 
-        self.assertEqual([each.task.name for each in results], ["group_names", "chain", "flaky", "add"])
+        names = [each.task.name for each in results]
+        self.assertEqual(names, ["group_names", "chain", "flaky", "add"])
         self.assertEqual(results[2].status, "FAILED")
         self.assertEqual(group_names.get_result(result.id).return_value, ["new"])
         self.assertEqual(Group.objects.count(), 1)
@@ -395,6 +414,17 @@ def test_in_tests_a_task_is_queued_at_once_and_one_call_runs_it(project, command
     (project.machine.folder / "test_hall.py").write_text(TESTS)
 
     assert re.search("Ran 3 tests|3 passed", project.start(command).finish())
+
+
+def test_ctrl_c_ends_the_call_that_runs_the_queued_tasks(project):
+    project.run("""
+signal.signal(signal.SIGINT, signal.default_int_handler)
+interrupt.enqueue(), add.enqueue(1)
+
+with raises(KeyboardInterrupt, ""):
+    backend.run_queued()
+assert len(queue) == 1
+""")
 
 
 # ---------------------------------------------------------------------------------------- failures
@@ -491,7 +521,8 @@ backend.run_queued()
 hall.tasks.add = add
 
 assert (ended(found).return_value, found.errors) == (1, [])
-assert (ended(lost).status, lost.attempts, lost.errors[0].exception_class) == ("FAILED", 0, ImportError)
+assert (ended(lost).status, lost.attempts) == ("FAILED", 0)
+assert [error.exception_class for error in lost.errors] == [ImportError]
 (failed,) = inspector.read_status(now=time.time(), failed_items_max=9).failed_items
 assert (failed.number, failed.attempts) == (int(lost.id), 10)
 """)
@@ -549,17 +580,16 @@ assert ended(add.enqueue(2)).return_value == 2
 
 def test_a_full_store_refuses_enqueue_and_lets_tasks_finish(project):
     project.run("""
-import subprocess, sys
 results = [add.enqueue("x" * 10_000, "y"), flaky.enqueue(1)]
 store.set("filler", "x" * 2**21)
-command = [sys.executable, "-m", "multipaxos", "quota", "1"]
-subprocess.run(command, check=True)
+store.set_rule("quota_mib", 1)
 
 for enqueue in (lambda: add.enqueue(1), lambda: book("1A", Booking("Ada"))):
     with raises(ClientError, "OOM"):
         enqueue()
 start_workers()
 
-assert [(ended(each).status, each.attempts) for each in results] == [("SUCCESSFUL", 1), ("FAILED", 1)]
+outcomes = [(ended(each).status, each.attempts) for each in results]
+assert outcomes == [("SUCCESSFUL", 1), ("FAILED", 1)]
 assert len(store.keys("*#history*")) == 2
 """)

@@ -84,14 +84,20 @@ class TaskQueue(Queue):
     def run_due(self) -> list[TaskResult]:
         """Run the due tasks in this thread, and return their results."""
         runs: list[TaskRun] = []
+        interrupts: list[KeyboardInterrupt] = []
 
         def run_and_keep(item: Item) -> None:
             runs.append(item.value)
-            _run_task(item)
+            try:
+                _run_task(item)
+            except KeyboardInterrupt as interrupt:  # The worker takes it for the task's own error.
+                interrupts.append(interrupt)
+                raise
 
         worker = QueueWorker(run_and_keep, self.runner, queue=self, concurrency=1)
         while run_blocking(worker.run_next_job()):
-            pass
+            if interrupts:
+                raise interrupts[0]
         return [run.result for run in runs if run.result]
 
     @override

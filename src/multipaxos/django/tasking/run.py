@@ -61,7 +61,9 @@ class TaskRun:
             if len(ending.serialized) > RESULT_BYTES_MAX:
                 raise ValueError("the task has returned over 1 MiB of JSON")  # noqa: TRY301
         except BaseException as error:
-            if not is_caused_by_exit(error):
+            if is_caused_by_exit(error):  # The queue puts the item back.
+                self._end(task, history, self._ending("READY"))
+            else:
                 is_last = history.failures + 1 >= self._queue.attempts
                 self._end(task, history, self._failure("FAILED" if is_last else "READY", error))
             raise
