@@ -93,7 +93,7 @@ match SYSTEM:
         put = partial(lists_store.call, "RPUSH", QUEUE)
         work = Thread(target=work_on_bare_lists, args=[lists_store]).start
     case "tasks":
-        put = set_up_django("multipaxos.django", "multipaxos.django.tasks.TaskBackend")
+        put = set_up_django("multipaxos.django", "multipaxos.django.task_backend.TaskBackend")
         work = partial(manage, "runschedules", f"--concurrency={THREADS}")
     case "tasks-db":
         database = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}

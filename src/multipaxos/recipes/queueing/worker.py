@@ -95,13 +95,16 @@ class QueueWorker(Worker):
         self.errors.forget()
 
     async def run_next_job(self) -> bool:
-        """Without the loops, run the job for one due item; return False if there is none."""
-        with RecipeCall(self.runner, self.runner.call_limiter, 0) as call:
-            claim = await self._claimer.wait_for_claim(lambda: 1, call)
-        if claim is None:
-            return False
-        (stored,) = claim.stored_records
-        await self._record([Ending(claim, stored, await self._run_job(claim, stored))])
+        """Without the loop, run the job for one due item; return False if there is none."""
+        with self._new_call() as call:
+            result = await self._claimer.try_to_claim(1, call)
+        if not isinstance(result, Claim):
+            # Without values to watch, the queue has just changed, and is worth another look.
+            return not result.observed_values and await self.run_next_job()
+        self._open_jobs[result] = 1
+        await self._run_in_slot(result, result.stored_records[0])
+        with self._new_call() as call:
+            await self._record_endings(call)
         return True
 
     async def wind_down(self) -> None:
