@@ -89,10 +89,13 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
             raise ValueError(f"delay_seconds must be under 300 years, not {delay_seconds!r}")
         is_delayed = delay_seconds > 0
         due_ms = ceil(1000 * (self.runner.time_of_day() + max(0, delay_seconds)))
-        number = int(self.runner.new_id(), 16) % NUMBER_LIMIT
+        number = self._new_number()
         record = Record(number, due_ms, 0, 0, self._encode(value))
         commands = self.layout.add(record, is_delayed=is_delayed)
         return number, Addition(commands, self.layout.type_check(is_delayed=is_delayed))
+
+    def _new_number(self) -> int:
+        return int(self.runner.new_id(), 16) % NUMBER_LIMIT
 
     def _encode(self, value: Any) -> str:
         if self._codec is not None:

@@ -74,7 +74,7 @@ from django.utils import timezone
 from hall.shared import Booking, seats
 from hall.tasks import *
 from multipaxos.django import jobs, options, workers
-from multipaxos.django.tasking import queue as queue_module
+from multipaxos.django.tasking import queue as queue_module, run as run_module
 from multipaxos.recipes.queueing.inspection import QueueInspector
 
 queue = queue_module.task_queue(options.task_queues()[0])
@@ -139,8 +139,9 @@ def test_the_guides_project_sends_its_tickets_from_the_web_server(machine):
 # ---------------------------------------------------------------------------------------- features
 
 
-def test_a_result_is_stored_by_the_write_that_finishes_its_item(project):
+def test_a_short_task_needs_no_request_of_its_own(project):
     project.run("""
+run_module.SHORT_TASK_SECONDS = 1000
 result = add.enqueue(1)
 commands = []
 call = store.call
@@ -148,7 +149,21 @@ store.call = lambda *command: commands.append(command[0]) or call(*command)
 
 backend.run_queued()
 
-assert commands == ["RPUSHX"] and ended(result).return_value == 1
+assert not commands and (ended(result).return_value, result.attempts) == (1, 1)
+""")
+
+
+def test_a_beginning_that_is_recorded_late_does_not_undo_the_end(project):
+    project.run("""
+result = flaky.enqueue(1)
+timers = []
+run_module.Timer = lambda _, *call: timers.append(threading.Timer(1000, *call)) or timers[-1]
+backend.run_queued()
+
+timers[0].function(*timers[0].args)
+
+result.refresh()
+assert (result.status, result.attempts, len(result.errors)) == ("FAILED", 1, 1)
 """)
 
 

@@ -2,13 +2,14 @@
 The stored form of a task and of its attempts, and the resulting ``TaskResult``.
 
 The first entry of a history is the task's message. Each further entry is an attempt, or says that
-an operator has retried the task. A later entry for an attempt replaces the earlier one.
+an operator has retried the task. An attempt's end replaces its beginning.
 """
 
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime
+from math import ceil
 from typing import Any, Self
 
 from django.conf import settings
@@ -43,6 +44,11 @@ class Message(_Entry):
     kwargs: dict[str, Any]
     enqueued_at: float
     run_after: float | None = None
+
+    @property
+    def due_ms(self) -> int:
+        """When the item is first due. Any retry gives the item a later time."""
+        return ceil(1000 * max(self.enqueued_at, self.run_after or 0))
 
 
 @dataclass(kw_only=True)
@@ -84,7 +90,8 @@ class History:
 
     def add(self, attempt: Attempt) -> None:
         """Record the beginning or the end of *attempt*."""
-        if self.attempts.get(attempt.token) == attempt:
+        known = self.attempts.get(attempt.token)
+        if known is not None and known.ended_at is not None:
             return
         self.attempts[attempt.token] = attempt
         # A worker that has lost its claim may still write, but it no longer decides the status.
@@ -95,7 +102,7 @@ class History:
     def result(self, task: Task, result_id: str) -> TaskResult:
         """Return Django's view of this history."""
         attempts = [attempt for _, attempt in sorted(self.attempts.items())]
-        start_times = [attempt.started_at for attempt in attempts if attempt.worker_id]
+        start_times = [attempt.started_at for attempt in attempts if attempt.started_at]
         has_ended = self.status in {"SUCCESSFUL", "FAILED"}
         result = TaskResult(
             task=task,

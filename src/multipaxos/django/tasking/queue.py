@@ -50,11 +50,14 @@ class TaskQueue(Queue):
         """Add *task* now, or with the caller's atomic function or SQL transaction."""
         message = _new_message(task, args, kwargs)
         text = message.serialized
-        delay_seconds = 0 if message.run_after is None else message.run_after - message.enqueued_at
-        number, addition = self._new_item(text, delay_seconds)
+        number = self._new_number()
+        is_delayed = (message.run_after or 0) > message.enqueued_at
         # The queue's commands stay last, where a full store looks for them.
-        commands = (("RPUSH", self.layout.history(number), text), *addition.commands)
-        addition = addition._replace(commands=commands)
+        commands = (
+            ("RPUSH", self.layout.history(number), text),
+            *self.layout.add(Record(number, message.due_ms, 0, 0, text), is_delayed=is_delayed),
+        )
+        addition = Addition(commands, self.layout.type_check(is_delayed=is_delayed))
         result = History(message).result(task, str(number))
         if attempt := current_attempt(store):
             attempt.add(addition)
@@ -104,7 +107,13 @@ class TaskQueue(Queue):
     def make_item(self, record: Record, claim: Claim) -> Item:
         item = super().make_item(record, claim)
         history_key = self.layout.history(item.number)
-        run = TaskRun(item, self._options, history_key=history_key, worker_id=self.runner.name)
+        run = TaskRun(
+            record,
+            self._options,
+            token=item.token,
+            history_key=history_key,
+            worker_id=self.runner.name,
+        )
         return replace(item, _value=run)
 
     @override

@@ -1,8 +1,8 @@
 """One attempt at a task: it calls the function, sends the signals and extends the history."""
 
 import time
-from contextlib import suppress
 from dataclasses import replace
+from threading import Timer
 from traceback import format_exception
 from typing import Any
 
@@ -16,23 +16,29 @@ from multipaxos.django.stores import store
 from multipaxos.django.tasking.history import Attempt, History, Message, import_task, to_datetime
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.base.worker import is_caused_by_exit
-from multipaxos.recipes.queueing.item import Item
+from multipaxos.recipes.queueing.layout import Record
 
 RESULT_TTL_MS = 24 * 3600 * 1000
 RESULT_BYTES_MAX = 2**20
 """The results of many tasks share a write, which must also fit into a full store's reserve."""
 TRACEBACK_CHARACTERS_MAX = 32_000
+SHORT_TASK_SECONDS = 0.05
+"""A first attempt that ends within this time saves the write that records its beginning."""
+UNRECORDED_ATTEMPT = Attempt(token=0, worker_id="unknown")
+"""Stands for a first attempt whose worker has died before that write."""
 
 
 class TaskRun:
-    """
-    The attempt of the worker *worker_id* at *item*, whose history has the key *history_key*.
-
-    A result's id is the item's number.
-    """
+    """The attempt of the worker *worker_id* at *record*, which it has claimed with *token*."""
 
     def __init__(
-        self, item: Item, queue: TaskQueueOptions, *, history_key: str, worker_id: str
+        self,
+        record: Record,
+        queue: TaskQueueOptions,
+        *,
+        token: int,
+        history_key: str,
+        worker_id: str,
     ) -> None:
         self.has_started = False
         """False if the attempt has failed before the task's function was called."""
@@ -41,18 +47,33 @@ class TaskRun:
         self.result: TaskResult | None = None
         self.closing_commands: list[Command] = []
         """For the queue's write that finishes the item, or keeps it."""
-        self._item = item
+        self._record = record
         self._queue = queue
         self._key = history_key
-        self._attempt = Attempt(token=item.token, worker_id=worker_id, started_at=time.time())
+        self._attempt = Attempt(token=token, worker_id=worker_id, started_at=time.time())
 
     def run(self) -> None:
         """Run the task. Raises what it raises, or what has kept it from starting."""
-        message = Message.parse(self._item.text)
+        message = Message.parse(self._record.text)
         task = load_task(message, self._queue)
-        history = self._record_start(message)
+        is_first_attempt = self._record.due_ms == message.due_ms and not self._record.deaths
+        if is_first_attempt and not _has_own_receivers(task_started):
+            history = History(message)
+            timer = Timer(SHORT_TASK_SECONDS, self._try_to_append, [self._attempt])
+            timer.daemon = True
+            timer.start()
+        else:
+            history, timer = self._record_start(message), None
+        history.add(self._attempt)
+        try:
+            self._call(task, history)
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    def _call(self, task: Task, history: History) -> None:
         self.has_started = True
-        result = self.result = history.result(task, str(self._item.number))
+        result = self.result = history.result(task, str(self._record.number))
         send_signal(task_started, result)
         context = [TaskContext(task_result=result)] if task.takes_context else []
         try:
@@ -82,15 +103,22 @@ class TaskRun:
             self._end(task, history, ending)
 
     def _record_start(self, message: Message) -> History:
-        """Return the history with this attempt. Raises ClientError if it cannot be read."""
-        is_first_attempt = False
-        with suppress(ClientError):  # A full store must not keep the task from running.
-            length = store.call("RPUSHX", self._key, self._attempt.serialized)
-            is_first_attempt = length == 2  # noqa: PLR2004 - the message and this entry
-        entries = () if is_first_attempt else store.call("LRANGE", self._key, 0, -1)
+        """Return the history before this attempt. Raises ClientError if it cannot be read."""
+        entries = store.call("LRANGE", self._key, 0, -1)
         history = History.parse(entries) if entries else History(message)
-        history.add(self._attempt)
+        if self._record.deaths and not history.attempts:
+            history.add(UNRECORDED_ATTEMPT)
+            self._try_to_append(UNRECORDED_ATTEMPT)
+        self._try_to_append(self._attempt)
         return history
+
+    def _try_to_append(self, attempt: Attempt) -> bool:
+        """Return False if the write has failed. A full store must not keep a task from running."""
+        try:
+            store.call("RPUSHX", self._key, attempt.serialized)
+        except ClientError:
+            return False
+        return True
 
     def _ending(self, status: str, **outcome: Any) -> Attempt:
         return replace(self._attempt, status=status, ended_at=time.time(), **outcome)
@@ -105,17 +133,17 @@ class TaskRun:
     def _end(self, task: Task, history: History, ending: Attempt) -> None:
         history.add(ending)
         self.has_ended = ending.status != "READY"
-        self.result = history.result(task, str(self._item.number))
-        append = ("RPUSHX", self._key, ending.serialized)
-        self.closing_commands.append(append)
-        if not self.has_ended:
-            return
-        # A receiver may read the result, or tell others to. Django's own receiver only logs.
-        if len(task_finished.receivers) > 1:
-            with suppress(ClientError):
-                store.call(*append)
-                self.closing_commands.remove(append)
-        send_signal(task_finished, self.result)
+        self.result = history.result(task, str(self._record.number))
+        is_awaited = self.has_ended and _has_own_receivers(task_finished)
+        if not (is_awaited and self._try_to_append(ending)):
+            self.closing_commands.append(("RPUSHX", self._key, ending.serialized))
+        if self.has_ended:
+            send_signal(task_finished, self.result)
+
+
+def _has_own_receivers(signal: Any) -> bool:
+    """Return whether the project listens. Its receiver may read the result, or tell others to."""
+    return len(signal.receivers) > 1  # Django's own receiver only logs.
 
 
 def load_task(message: Message, queue: TaskQueueOptions) -> Task:
