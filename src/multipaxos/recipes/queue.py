@@ -23,6 +23,7 @@ from multipaxos.client.atomic.attempt import Addition, current_attempt
 from multipaxos.client.calls import to_strings
 from multipaxos.client.codecs.typed import TypedCodec
 from multipaxos.client.transport.backend import blocking, run_blocking
+from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.base.recipe import RecipeOptions, StoreOrSession
 from multipaxos.recipes.base.worker import WorkerRecipe, check_count, check_job
 from multipaxos.recipes.execution.calls import RecipeCall
@@ -88,10 +89,13 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
             raise ValueError(f"delay_seconds must be under 300 years, not {delay_seconds!r}")
         is_delayed = delay_seconds > 0
         due_ms = ceil(1000 * (self.runner.time_of_day() + max(0, delay_seconds)))
-        number = int(self.runner.new_id(), 16) % NUMBER_LIMIT
+        number = self._new_number()
         record = Record(number, due_ms, 0, 0, self._encode(value))
         commands = self.layout.add(record, is_delayed=is_delayed)
         return number, Addition(commands, self.layout.type_check(is_delayed=is_delayed))
+
+    def _new_number(self) -> int:
+        return int(self.runner.new_id(), 16) % NUMBER_LIMIT
 
     def _encode(self, value: Any) -> str:
         if self._codec is not None:
@@ -172,6 +176,10 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
 
     def report_failure(self, item: Item, error: BaseException) -> None:
         """Report that *item* is about to be kept as failed. Only subclasses do so."""
+
+    def closing_commands(self, item: Item) -> tuple[Command, ...]:  # noqa: ARG002 - for subclasses
+        """Return a subclass's commands for the write that records the end of a job."""
+        return ()
 
 
 class AsyncQueue(BaseQueue):

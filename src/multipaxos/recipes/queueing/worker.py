@@ -51,6 +51,9 @@ class WorkerQueue(Protocol):
     def report_failure(self, item: Item, error: BaseException) -> None:
         """Report that *item* is about to be kept as failed."""
 
+    def closing_commands(self, item: Item) -> tuple[Command, ...]:
+        """Return further commands for the write that records the end of the job for *item*."""
+
 
 @dataclass(eq=False, kw_only=True)
 class QueueWorker(Worker):
@@ -90,6 +93,19 @@ class QueueWorker(Worker):
         else:
             await self._wait_while_blocked(result)
         self.errors.forget()
+
+    async def run_next_job(self) -> bool:
+        """Without the loop, run the job for one due item; return False if there is none."""
+        with self._new_call() as call:
+            result = await self._claimer.try_to_claim(1, call)
+        if not isinstance(result, Claim):
+            # Without values to watch, the queue has just changed, and is worth another look.
+            return not result.observed_values and await self.run_next_job()
+        self._open_jobs[result] = 1
+        await self._run_in_slot(result, result.stored_records[0])
+        with self._new_call() as call:
+            await self._record_endings(call)
+        return True
 
     async def wind_down(self) -> None:
         """Wait for the running jobs and record them. After the last, wait a lease for an outage."""
@@ -155,6 +171,10 @@ class QueueWorker(Worker):
         record = parse_record(stored_record)
         record = record._replace(deaths=record.deaths + claim.name.deaths)
         item = replace(self.queue.make_item(record, claim), _is_for_job=True)
+        commands = await self._attempt(item, record, stored_record)
+        return *commands, *self.queue.closing_commands(item)
+
+    async def _attempt(self, item: Item, record: Record, stored_record: str) -> tuple[Command, ...]:
         if record.deaths >= DEATHS_MAX:
             return self._fail(item, record, WorkerDiedError(f"{record.deaths} workers have died"))
         try:
