@@ -15,7 +15,8 @@ try:
 except ValueError:
     raise SystemExit("PAXOS_PORT must be a port number, such as 7401.") from None
 
-# Each server's name, with its host and UDP port. For five servers, write "ABCDE".
+# Each server's name, with its host and UDP port. For five servers, write "ABCDE", and delete the
+# state files.
 PEERS = {uid: ("127.0.0.1", FIRST_PORT + index) for index, uid in enumerate("ABC")}
 
 # Beside this file, so that a server finds its state from whichever folder it is started.

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import fields, replace
 from random import Random
 from socket import gethostbyname
-from typing import Any, NoReturn, get_type_hints
+from typing import Any, NamedTuple, NoReturn, get_type_hints
 
 import msgspec
 from twisted.internet import reactor as default_reactor
@@ -36,6 +36,7 @@ try:  # Twisted knows senders and receivers by IP address, not by a name such as
     ADDRESSES = {uid: (gethostbyname(host), port) for uid, (host, port) in config.PEERS.items()}
 except (OSError, UnicodeError) as error:
     sys.exit(f"A host in config.py has no IPv4 address: {error}.")
+MEMBERS = sorted(config.PEERS)
 UID_AT = {address: uid for uid, address in ADDRESSES.items()}
 DECODING_ERRORS = (msgspec.MsgspecError, AssertionError, RecursionError, ValueError)
 
@@ -62,6 +63,14 @@ def with_link(record: Any) -> Any:
     if isinstance(record, Promise | AcceptorState) and record.accepted_id != LOWEST:
         return replace(record, accepted_value=msgspec.convert(record.accepted_value, Link))
     return record
+
+
+class StateFile(NamedTuple):
+    """What a server keeps on its disk."""
+
+    state: State
+    checksum: int
+    members: list[PeerID] = MEMBERS  # Older files name none.
 
 
 def checksum(state: State) -> int:
@@ -157,12 +166,17 @@ class Messenger(DatagramProtocol):
             self.log(f"no {self.file.name}: starting as a new server, which has promised nothing")
             return State()
         try:
-            state, expected = msgspec.json.decode(self.file.read_bytes(), type=tuple[State, int])
+            state, expected, members = msgspec.json.decode(self.file.read_bytes(), type=StateFile)
             state = replace(state, acceptor=with_link(state.acceptor))
         except (OSError, *DECODING_ERRORS) as error:
             halt(f"{self.file} is damaged or unreadable ({error}), so {self.uid} cannot vote.")
         if checksum(state) != expected:
             halt(f"{self.file} is damaged (wrong checksum), so {self.uid} cannot vote.")
+        if members != MEMBERS:  # A new majority need not overlap with an old one.
+            halt(
+                f"{self.file} is from a cluster of {', '.join(members)}, so {self.uid} cannot "
+                "vote. Undo the change in config.py, or delete all state files to start afresh."
+            )
         self.log(f"resuming from {self.file.name}: link {state.instance - 1} = {state.last_link}")
         return state
 
@@ -171,7 +185,7 @@ class Messenger(DatagramProtocol):
         new = self.file.with_suffix(".new")
         try:
             with new.open("wb") as file:
-                file.write(msgspec.json.encode([state, checksum(state)]) + b"\n")
+                file.write(msgspec.json.encode(StateFile(state, checksum(state), MEMBERS)) + b"\n")
                 file.flush()
                 os.fsync(file.fileno())
             for attempts_left in reversed(range(50)):

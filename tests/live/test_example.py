@@ -28,6 +28,10 @@ pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 WAIT_SECONDS_MAX = 60
 LONG_TIMEOUT_LINE = "WAIT_SECONDS = 50"
 SHORT_TIMEOUT_LINE = "WAIT_SECONDS = 0.5"
+STATE_FILE_OF_0_14_0 = (
+    '[{"instance":2,"last_link":{"value":"x","master":null,"is_renewal":false},"acceptor":{"pro'
+    'mised_id":[0,""],"accepted_id":[0,""],"accepted_value":null},"last_number":0},3211533376]\n'
+)
 
 
 class ExampleCopy:
@@ -309,6 +313,29 @@ def test_a_damaged_state_file_stops_the_start(example: ExampleCopy) -> None:
 
     file.write_bytes(json.dumps(json.loads(good), indent=2).replace("\n", "\r\n").encode())
     example.start("A")
+    example.wait_for_output("A", "resuming from A.json: link 1 = 'x'")
+
+
+def test_a_state_file_of_other_members_stops_the_start(example: ExampleCopy) -> None:
+    """C, D and E would be a majority that has never heard of link 1."""
+    example.start("AB")
+    example.propose("A", "x")
+    example.wait_for_output("A", "link 1 = 'x'")
+    example.kill("AB")
+    example.edit("config.py", 'enumerate("ABC")', 'enumerate("ABCDE")')
+    example.edit("config.py", "[uid])", ".get(uid, 0))")
+
+    code, printed = example.run("server.py", "A")
+
+    assert code == 1
+    assert "A.json is from a cluster of A, B, C, so A cannot vote." in printed
+
+
+def test_a_state_file_of_release_0_14_0_opens(example: ExampleCopy) -> None:
+    (example.folder / "A.json").write_text(STATE_FILE_OF_0_14_0, encoding="utf-8")
+
+    example.start("A")
+
     example.wait_for_output("A", "resuming from A.json: link 1 = 'x'")
 
 
