@@ -42,6 +42,25 @@ class Page:
         self.driver.get(self.url + fragment)
         self.wait_for_run()
 
+    def is_in_view(self, selector: str) -> bool:
+        """Return whether all matching elements are whole in the window, with nothing cut off."""
+        self.find(selector)
+        check = """
+            const fits = (element) => {
+              const box = element.getBoundingClientRect();
+              const frames = [new DOMRect(0, 0, innerWidth, innerHeight)];
+              for (let outer = element.parentElement; outer; outer = outer.parentElement) {
+                const clips = getComputedStyle(outer).overflow !== "visible";
+                if (clips) frames.push(outer.getBoundingClientRect());
+              }
+              return box.height > 0 && frames.every((frame) =>
+                box.top > frame.top - 2 && box.bottom < frame.bottom + 2
+                && box.left > frame.left - 2 && box.right < frame.right + 2);
+            };
+            return [...document.querySelectorAll(arguments[0])].every(fits);
+        """
+        return bool(self.run_js(check, selector))
+
     def wait(self, condition: Callable[[], Result | None], description: str) -> Result:
         """Wait until *condition* returns a truthy value, and return that value."""
         # A redraw may replace an element between finding it and using it.

@@ -1,5 +1,6 @@
 """Fixtures that open the lab, the web application that visualizes Paxos, in headless Chromium."""
 
+import json
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -74,6 +75,22 @@ def page(chromium: webdriver.Chrome, lab_url: str) -> Iterator[Page]:
     page.resize()
     chromium.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})
     assert [entry for entry in _drain_console_log(chromium) if _is_error(entry)] == []
+
+
+@pytest.fixture
+def laptop(page: Page) -> Page:
+    """Return the page in the window of a student's laptop."""
+    page.resize(1366, 768)
+    return page
+
+
+@pytest.fixture(scope="session")
+def saved_by_last_release() -> dict[str, str]:
+    """Return a link that release 0.14.0 has made, and what it has stored of the exercises."""
+    saved: dict[str, str] = json.loads(
+        Path(__file__).with_name("saved_by_0.14.0.json").read_text(encoding="utf-8")
+    )
+    return saved
 
 
 def _is_error(entry: Any) -> bool:

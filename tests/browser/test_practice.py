@@ -4,13 +4,17 @@ Browser tests of the coding exercises in the lab.
 Internal invariant numbers, such as I1, must not be shown to the student.
 """
 
+import json
 import re
 from pathlib import Path
 
 import pytest
 from harness.browser.page import Page
 
-CORRECT_SOLUTION = (Path(__file__).parents[1] / "practice/solutions/promise.py").read_text()
+from multipaxos.instruments.practice.catalogue import exercises
+
+SOLUTIONS = Path(__file__).parents[1] / "practice/solutions"
+CORRECT_SOLUTION = (SOLUTIONS / "promise.py").read_text()
 WRONG_SOLUTION = CORRECT_SOLUTION.replace(
     "promised_id=number, accepted", "promised_id=state.promised_id, accepted"
 )
@@ -19,7 +23,7 @@ WRONG_SOLUTION = CORRECT_SOLUTION.replace(
 def open_exercises(page: Page) -> None:
     """Open the first exercise, as on a first visit."""
     page.open()
-    page.run_js("localStorage.removeItem('multipaxos-practice')")
+    page.run_js("localStorage.removeItem('multipaxos-practice'); sessionStorage.clear()")
     page.open()  # The page reads what is stored only when it loads.
     page.set_fragment("#panel=practice")
     page.find(".practice-code")
@@ -71,7 +75,7 @@ def test_a_small_laptop_shows_the_place_to_type_in_every_exercise(page: Page, he
 
 def test_the_counterexample_is_removed_once_the_solution_is_correct(page: Page) -> None:
     open_exercises(page)
-    before = page.title
+    before = page.driver.title
 
     assert submit_solution(page, WRONG_SOLUTION) == "Not yet: two different values are chosen."
     assert page.title == "What promise.py does"
@@ -83,5 +87,107 @@ def test_the_counterexample_is_removed_once_the_solution_is_correct(page: Page) 
     assert "acceptor.state = AcceptorState(" in marked
 
     assert submit_solution(page, CORRECT_SOLUTION) == "Right."
-    assert page.title == before
+    assert page.driver.title == before
     assert not page.find_all(".is-marked, #branches [data-branch] ~ [data-branch]")
+
+
+def choose_exercise(page: Page, name: str) -> None:
+    page.select_option(".practice-head select", name)
+
+
+def open_title(page: Page) -> str:
+    """Return the open exercise's entry in the list, with its tick."""
+    return str(page.find(".practice-head option:checked").get_attribute("text"))
+
+
+def test_each_exercise_opens_with_its_task_in_place_of_the_diagram(laptop: Page) -> None:
+    open_exercises(laptop)
+
+    for name, exercise in exercises().items():
+        choose_exercise(laptop, name)
+        rule = exercise.skeleton.split("\n\n")[1].removesuffix('"""')
+        assert " ".join(rule.split()) in " ".join(laptop.text("#diagrams").split())
+        assert not laptop.find("#spacetime").is_displayed()
+        assert laptop.is_in_view("#task > *"), name
+
+
+def test_the_task_the_wrong_line_and_the_hint_are_in_view_together(laptop: Page) -> None:
+    open_exercises(laptop)
+
+    submit_solution(laptop, WRONG_SOLUTION)
+
+    assert laptop.is_in_view(".practice-line.is-hint")
+    assert laptop.is_in_view(".practice-highlighted :nth-child(1 of .is-marked)")
+    assert laptop.is_in_view("#task > *")
+    assert laptop.find("#spacetime").is_displayed()
+
+
+@pytest.mark.parametrize("other_exercise", ["acceptance", "quorum"])
+def test_typing_in_another_tab_keeps_a_solution(laptop: Page, other_exercise: str) -> None:
+    solution = (SOLUTIONS / "quorum.py").read_text()
+    open_exercises(laptop)
+    first_tab = laptop.driver.current_window_handle
+    laptop.driver.switch_to.new_window("tab")
+    other_tab = laptop.driver.current_window_handle
+    try:
+        laptop.driver.get(f"{laptop.url}#panel=practice")
+        choose_exercise(laptop, other_exercise)
+        laptop.driver.switch_to.window(first_tab)
+        choose_exercise(laptop, "quorum")
+        assert submit_solution(laptop, solution) == "Right."
+
+        laptop.driver.switch_to.window(other_tab)
+        laptop.find(".practice-code").send_keys(" ")
+    finally:
+        laptop.driver.switch_to.window(other_tab)
+        laptop.driver.close()
+        laptop.driver.switch_to.window(first_tab)
+    laptop.driver.refresh()
+
+    choose_exercise(laptop, "quorum")
+    assert laptop.value(".practice-code").strip() == solution.strip()
+
+
+def test_a_reload_opens_the_exercise_that_was_open(laptop: Page) -> None:
+    open_exercises(laptop)
+    choose_exercise(laptop, "learner")
+
+    laptop.driver.refresh()
+
+    assert laptop.value(".practice-head select") == "learner"
+
+
+@pytest.mark.parametrize("way", ["key", "button after a reload"])
+def test_starting_over_can_be_undone_with_its_tick(laptop: Page, way: str) -> None:
+    open_exercises(laptop)
+    submit_solution(laptop, CORRECT_SOLUTION)
+    laptop.click(".practice-head [data-practice=check] + button")
+    assert "NotImplementedError" in laptop.value(".practice-code")
+    assert "✓" not in open_title(laptop)
+
+    if way == "key":
+        laptop.find(".practice-code").send_keys(laptop.keys.CONTROL, "z")
+    else:
+        laptop.driver.refresh()
+        laptop.click("[data-practice=undo]")
+
+    assert laptop.value(".practice-code") == CORRECT_SOLUTION
+    assert "✓" in open_title(laptop)
+
+
+def test_solutions_of_the_last_release_open(
+    laptop: Page, saved_by_last_release: dict[str, str]
+) -> None:
+    stored = saved_by_last_release["multipaxos-practice"]
+    open_exercises(laptop)
+    laptop.run_js("localStorage.setItem('multipaxos-practice', arguments[0])", stored)
+
+    laptop.driver.refresh()
+
+    choose_exercise(laptop, "acceptance")
+    assert laptop.value(".practice-code") == "# begun"
+    assert "✓" not in open_title(laptop)
+    laptop.find(".practice-code").send_keys(" again")
+    choose_exercise(laptop, "promise")
+    assert laptop.value(".practice-code") == json.loads(stored)["promise"]["source"]
+    assert "✓" in open_title(laptop)

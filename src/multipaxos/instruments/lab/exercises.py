@@ -5,6 +5,7 @@ Python in the student's own browser checks a solution in-process, in a worker th
 terminated. Our web server uses a sandboxed subprocess instead.
 """
 
+import ast
 from collections.abc import Mapping
 from contextlib import redirect_stdout, suppress
 from dataclasses import asdict
@@ -34,9 +35,20 @@ CHECKED_INVARIANTS = [
 def list_exercises() -> list[Mapping[str, str]]:
     """Return all exercises as JSON data, the easiest first."""
     return [
-        {"name": name, "title": exercise.title, "skeleton": exercise.skeleton}
+        {
+            "name": name,
+            "title": exercise.title,
+            "task": _task_of(exercise.skeleton),
+            "skeleton": exercise.skeleton,
+        }
         for name, exercise in exercises().items()
     ]
+
+
+def _task_of(skeleton: str) -> str:
+    """Return the docstring of *skeleton*, without its title."""
+    _title, _, task = str(ast.get_docstring(ast.parse(skeleton))).partition("\n\n")
+    return task
 
 
 def check_in_process(name: str, source: str) -> Mapping[str, Any]:

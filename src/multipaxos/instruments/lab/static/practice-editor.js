@@ -10,7 +10,9 @@ const EDITOR_INDENT = "    ";
 function editorInsert(field, text) {
   field.focus();
   // The only way into the browser's own list of what can be undone.
-  if (!document.execCommand("insertText", false, text)) field.setRangeText(text, field.selectionStart, field.selectionEnd, "end");
+  if (document.execCommand("insertText", false, text)) return;
+  field.setRangeText(text, field.selectionStart, field.selectionEnd, "end");
+  field.dispatchEvent(new Event("input"));
 }
 
 function editorLine(field) {
@@ -66,9 +68,10 @@ export function createPracticeEditor(changed, check) {
     mark(numbers) {
       [...copy.children].forEach((line, place) => line.classList.toggle("is-marked", numbers.includes(place + 1)));
     },
-    /** Return the element of the first line that contains *text*, if any does. */
-    lineWith(text) {
-      return [...copy.children].find((line) => line.textContent.includes(text));
+    /** Return the element of the first marked line, else of the first line with the *stub*, else of the last line. */
+    lineToEdit(stub) {
+      const lines = [...copy.children];
+      return copy.querySelector(".is-marked") ?? lines.find((line) => line.textContent.includes(stub)) ?? lines.at(-1);
     },
     /** Put the caret at the end of line *number*, and scroll there. */
     goTo(number) {

@@ -1,24 +1,17 @@
 // Exercises: the reader writes a part of the protocol, and sees the run that shows a mistake.
 
 import { controlButton, controlOptions } from "./controls.js";
-import { domNode } from "./dom.js";
+import { domNode, domPart } from "./dom.js";
 import { createPracticeEditor } from "./practice-editor.js";
+import { createPracticeProgress } from "./practice-progress.js";
 import { storageKeep, storageRead } from "./storage.js";
 
-const PRACTICE_KEY = "multipaxos-practice"; // in the browser: what was written, and what is right
+const PRACTICE_OPEN_KEY = "multipaxos-open-exercise";
 
 const PRACTICE_STUB = "raise NotImplementedError"; // in a skeleton: where the reader types
 
 const PRACTICE_LINES_MAX = 6; // shown of what a solution prints
 const PRACTICE_SECONDS_MAX = 120; // a solution that does not end is stopped then
-
-function practiceRead() {
-  try {
-    return JSON.parse(storageRead(PRACTICE_KEY)) ?? {};
-  } catch {
-    return {}; // It is damaged.
-  }
-}
 
 /** Return the lines of the solution that *verdict* points at, each with its number and text. */
 function practiceCode(verdict) {
@@ -54,46 +47,45 @@ function practiceVerdict(verdict, following, { showRun, goTo }) {
 /**
  * Make a function that shows the run of an attempt, at the last rule that it breaks, which says most.
  *
- * The runs of earlier attempts go. Without a run, the one that was shown before them comes back.
+ * The run of the attempt before goes. Without a run, the one that was shown before comes back.
  */
 function practiceRuns(store, actions) {
-  const attempts = new WeakSet();
   let before = null;
-  const isOfAttempt = ({ run, parent }) => attempts.has(run.payload) || (parent !== null && isOfAttempt(store.state.branches[parent]));
   return (run, name) => {
-    const { branches, branch, at } = store.state;
-    const stale = branches.filter(isOfAttempt).map((one) => one.run);
-    if (branches[branch] && !stale.includes(branches[branch].run)) before = { ...branches[branch], at };
-    if (run) {
-      attempts.add(run);
-      actions.openRun(run, name, { beside: true, at: (run.violations.at(-1)?.event ?? Infinity) + 1 });
-    } else if (before && stale.length === branches.length) {
-      actions.openRun(before.run.payload, before.name, { beside: true, at: before.at });
-    }
-    // A script is easy to open again. A trace stays beside the attempt.
-    const gone = run ? branches.filter((one) => one.run.payload.source === "script").map((one) => one.run) : [];
-    for (const old of new Set([...stale, ...gone])) actions.closeBranch(store.state.branches.findIndex((one) => one.run === old));
+    const { branches, run: shown, at } = store.state;
+    const stale = branches.find((one) => one.run.payload.isAttempt)?.run;
+    const placeOf = (wanted) => store.state.branches.findIndex((one) => one.run === wanted);
+    if (shown !== stale) before = { run: shown, at };
+    if (run) actions.openRun({ ...run, isAttempt: true }, name, { beside: true, at: (run.violations.at(-1)?.event ?? Infinity) + 1 });
+    if (!stale) return;
+    actions.closeBranch(placeOf(stale));
+    if (run || placeOf(before?.run) < 0) return;
+    actions.showBranch(placeOf(before.run));
+    actions.goTo(before.at);
   };
 }
 
-/** Scroll *panel* from its top, just far enough to show *line* and some room below it. */
-function practiceScrollTo(panel, line) {
-  panel.scrollTop = 0;
-  if (!line) return;
+/** Return the task of *exercise*, as nodes. A paragraph with indented lines keeps its layout. */
+function practiceTask({ title, task }) {
+  const paragraphs = task.split("\n\n").map((text) => domNode(/^ /m.test(text) ? "pre" : "p", { text }));
+  return [domNode("h2", { text: title }), ...paragraphs];
+}
+
+/** Scroll *pane* from its top, just far enough to show *line* and some room below it. */
+function practiceScrollTo(pane, line) {
+  pane.scrollTop = 0;
   const { bottom, height } = line.getBoundingClientRect();
-  panel.scrollTop = bottom + 2 * height - panel.getBoundingClientRect().bottom;
+  pane.scrollTop = bottom + 2 * height - pane.getBoundingClientRect().bottom;
 }
 
 /** Make the panel in *element*. */
 export function createPracticeView(element, store, actions) {
-  const view = { exercises: null, name: "", progress: practiceRead() };
+  const view = { exercises: null, name: "" };
+  const progress = createPracticeProgress(() => view.name && showWork());
   const choice = domNode("select", { "aria-label": "Exercise" });
   const said = domNode("div", { class: "practice-said", role: "status" });
   const showRun = practiceRuns(store, actions);
-  const keep = (patch) => {
-    view.progress[view.name] = { ...view.progress[view.name], ...patch };
-    storageKeep(PRACTICE_KEY, JSON.stringify(view.progress));
-  };
+  const exercise = () => view.exercises.find((one) => one.name === view.name);
   const check = async () => {
     if (button.disabled) return;
     const { name } = view;
@@ -106,11 +98,10 @@ export function createPracticeView(element, store, actions) {
       const verdict = await actions.api.ask("check", { name, source }, PRACTICE_SECONDS_MAX);
       const following = view.exercises[view.exercises.findIndex((one) => one.name === name) + 1];
       said.replaceChildren(...practiceVerdict(verdict, following, { showRun: () => actions.setPanel("why"), goTo: editor.goTo }).filter(Boolean));
-      if (editor.value === source) {
-        keep({ isRight: verdict.outcome === "right" });
-        editor.mark(practiceCode(verdict).map(({ number }) => number));
-      }
-      list();
+      if (verdict.outcome === "right") progress.keep(name, { passed: source });
+      else if (progress.of(name).passed === source) progress.keep(name, { passed: undefined });
+      if (editor.value === source) editor.mark(practiceCode(verdict).map(({ number }) => number));
+      showWork();
       showRun(verdict.run, name);
     } catch (error) {
       said.replaceChildren(domNode("h3", { class: "is-bad", text: error.message }));
@@ -118,37 +109,52 @@ export function createPracticeView(element, store, actions) {
     }
     button.disabled = choice.disabled = false;
     if (hadFocus && document.activeElement === document.body) button.focus();
-    element.scrollTop = 0;
+    said.scrollTop = 0;
+    practiceScrollTo(pane, editor.lineToEdit(PRACTICE_STUB));
   };
   const edited = (source) => {
-    keep({ source, isRight: false });
+    progress.keep(view.name, { source });
     said.classList.add("is-outdated");
-    list();
+    showWork();
   };
   const editor = createPracticeEditor(edited, check);
+  const pane = domNode("div", { class: "practice-pane" }, editor.element);
   const button = controlButton("Check", check, { class: "tool is-main", title: "Ctrl+Enter", "data-practice": "check" });
-  const skeleton = () => view.exercises.find((one) => one.name === view.name).skeleton;
-  const again = controlButton("Start over", () => editor.write(skeleton()));
-  const list = () => {
-    const mark = ({ name }) => (view.progress[name]?.isRight ? "✓ " : "");
+  /** Put *source* into the editor, and keep the work that it replaces. */
+  const replace = (source) => {
+    if (editor.value === source) return;
+    progress.keep(view.name, { discarded: editor.value === exercise().skeleton ? undefined : editor.value });
+    editor.write(source);
+    practiceScrollTo(pane, editor.lineToEdit(PRACTICE_STUB));
+  };
+  const again = controlButton("Start over", () => replace(exercise().skeleton), { "data-practice": "again" });
+  const undo = controlButton("Undo", () => replace(progress.of(view.name).discarded), { title: "Bring back the code that was replaced", "data-practice": "undo" });
+  const showWork = () => {
+    const { source = exercise().skeleton, discarded } = progress.of(view.name);
+    if (editor.value !== source) editor.value = source;
+    undo.hidden = discarded === undefined || discarded === source;
+    const mark = ({ name }) => (progress.isSolved(name) ? "✓ " : "");
     choice.replaceChildren(...controlOptions(view.exercises.map((one, place) => [one.name, `${mark(one)}${place + 1}. ${one.title}`]), view.name));
   };
   const open = (name) => {
     view.name = name;
-    editor.value = view.progress[name]?.source ?? skeleton();
+    storageKeep(PRACTICE_OPEN_KEY, name, { inTab: true });
+    domPart("task").replaceChildren(...practiceTask(exercise()));
     said.replaceChildren();
     showRun(null);
-    list();
-    practiceScrollTo(element, editor.lineWith(PRACTICE_STUB));
+    showWork();
+    practiceScrollTo(pane, editor.lineToEdit(PRACTICE_STUB));
   };
   choice.addEventListener("change", () => open(choice.value));
   const see = async ({ panel }) => {
     document.body.classList.toggle("is-practising", panel === "practice");
     if (panel !== "practice" || view.exercises) return;
     view.exercises = await actions.api.ask("exercises");
-    const next = view.exercises.find(({ name }) => !view.progress[name]?.isRight) ?? view.exercises[0];
-    element.append(domNode("div", { class: "practice-head bar" }, choice, button, again), said, editor.element);
-    open(next.name);
+    const names = view.exercises.map(({ name }) => name);
+    const last = storageRead(PRACTICE_OPEN_KEY, { inTab: true });
+    element.append(domNode("div", { class: "practice-head bar" }, choice, button, again, undo), said, pane);
+    open(names.includes(last) ? last : (names.find((name) => !progress.isSolved(name)) ?? names[0]));
   };
   store.watch(see, "panel");
+  store.watch(({ run }) => document.body.classList.toggle("has-attempt", Boolean(run?.payload.isAttempt)), "run");
 }
