@@ -55,7 +55,7 @@ CASES = [
     ("forgetful-acceptor", "01_happy_path", "sent", "Its disk records nothing of this link"),
     ("gullible-acceptor", "", "accepted", "a correct acceptor refuses here."),
     ("prepare-before-save", "01_happy_path", "sent", "it would have forgotten what it says here."),
-    ("no-phase-one", "13_master_election", "sent", "Nobody has promised 2.A"),
+    ("no-phase-one", "13_master_election", "sent", "has received no promise of 2.A"),
     (
         "number-one-for-all",
         "13_master_election",

@@ -109,8 +109,9 @@ def _raise_unsafe_value(
     highest_accepted = _highest_accepted_below(record, proposal_id, promised_by)
     if highest_accepted is None or not quorums.is_promise_quorum(uid, promised_by):
         action = f"asks to accept {format_link(value)} under {proposal_id}"
+        promisers = f"only {quorums.format_set(promised_by)}" if promised_by else "nobody"
         why = (
-            f", which only {quorums.format_set(promised_by)} promised: "
+            f", which {promisers} promised: "
             f"{quorums.format_complement(promised_by)} may accept something lower"
         )
         raise server_violation(VALUE_IS_SAFE, link, uid, action, why)

@@ -226,6 +226,9 @@ class AppliedStateChecker:
         chosen = self.votes.chosen.get(outcome.link)
         if chosen is None and self.votes.may_be_chosen_unobserved(outcome.link):
             return
+        also_chosen = self.votes.also_chosen.get(outcome.link, ())
+        if any(contains_request(value, request_id) for value in also_chosen):
+            return  # The answer rests on a chosen value. What broke is Agreement.
         if chosen is None or not contains_request(chosen.value, request_id):
             if chosen is None:
                 link_content = "nothing is chosen there"

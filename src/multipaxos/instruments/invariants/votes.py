@@ -57,6 +57,8 @@ class VoteTracker:
     unobserved_voters: Callable[[int], int] = lambda _link: 0
     on_violation: OnViolation = raise_violation
     charter_before: Callable[[int], Charter | None] = lambda _link: None
+    also_chosen: dict[int, list[Link]] = field(default_factory=dict, init=False)
+    """The values that were chosen for a link after its first one. Each has violated Agreement."""
     chosen: dict[int, ChosenLink] = field(default_factory=dict, init=False)
     records: dict[int, LinkRecord] = field(default_factory=dict, init=False)
 
@@ -249,6 +251,7 @@ class VoteTracker:
             self.on_chosen(newly_chosen)
             self._count_early_votes(link + 1)
         elif already_chosen.value != newly_chosen.value:
+            self.also_chosen.setdefault(link, []).append(newly_chosen.value)
             self.on_chosen(newly_chosen)
             self.run_check(check_agreement, already_chosen, newly_chosen)
 

@@ -30,7 +30,7 @@ RULES_BROKEN_BY_BUG: Mapping[str, tuple[str, ...]] = {
     "one-promise-of-three": ("count-promise",),
     "half-is-enough": ("count-promise", "count-acceptance"),
     "either-membership": ("count-promise", "count-acceptance", "members"),
-    "resolved-at-once": ("count-acceptance",),
+    "resolved-at-once": ("count-acceptance", "resolved-by-being-told", "learned", "caught-up"),
     "late-vote-misread": ("count-acceptance", "resolved-by-counting"),
     "forgotten-promise": ("start", "free-choice"),
     "forgotten-acceptance": ("start",),

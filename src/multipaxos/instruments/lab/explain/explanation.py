@@ -7,7 +7,7 @@ from typing import TypedDict
 
 from multipaxos.instruments.diagram.index import CausalIndex
 from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
-from multipaxos.instruments.invariants.names import CONSEQUENCES
+from multipaxos.instruments.invariants.names import AGREEMENT, CONSEQUENCES, ONE_READER
 from multipaxos.instruments.lab.explain.bug_rules import bug_as_rule
 from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
 from multipaxos.instruments.lab.explain.dispatch import RULES, explain_event
@@ -238,8 +238,17 @@ def _event_sentence(event: TraceEvent, servers: Sequence[str]) -> str:
     name = str(event.fields["name"]) if event.kind == "violated" else ""
     if name not in CONSEQUENCES or not description.startswith(name):
         return description
-    sentence = CONSEQUENCES[name].capitalize() + description.removeprefix(name)
-    return truncate(sentence, SENTENCE_LENGTH_MAX)
+    details = description.removeprefix(name)
+    return truncate(_consequence(name, details).capitalize() + details, SENTENCE_LENGTH_MAX)
+
+
+def _consequence(invariant: str, details: str) -> str:
+    """Say what has gone wrong. Two invariants also break in a way other than their usual one."""
+    if invariant == AGREEMENT and " resolved " in details:
+        return "a server learns another value than the chosen one"
+    if invariant == ONE_READER and "outlived" in details:
+        return "a server loses track of its lease"
+    return CONSEQUENCES[invariant]
 
 
 def _cited_rules(cluster: ClusterState, cited_rule_ids: Iterable[str]) -> tuple[Rule, ...]:

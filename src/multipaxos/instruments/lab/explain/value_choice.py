@@ -138,7 +138,9 @@ def _describe_promises(cluster: ClusterState, ballot: Ballot) -> str:
     proposal = format_proposal(ballot.proposal_id)
     count = len(ballot.promises)
     voter_count = len(cluster.quorums.for_link(ballot.link).acceptors)
-    subject = join_names_with_has_or_have(ballot.promises) if count else "Nobody has"
+    if not count:
+        return f"{proposer} has received no promise of {proposal}. {RULE_BROKEN_MARKER}"
+    subject = join_names_with_has_or_have(ballot.promises)
     self_clause = ""
     if ballot.proposer in ballot.promises:
         self_clause = f" ({proposer} itself is one of them)"

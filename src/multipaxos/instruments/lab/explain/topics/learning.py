@@ -305,7 +305,9 @@ def why_called(context: EventContext) -> RuleExplanation:
     elif "Prepare" in sent_types:
         next_step = "Nothing else is in flight here, so it begins a round for it"
     elif "Accept" in sent_types:
-        next_step = "It is the master, so it asks for acceptance at once"
+        is_master = context.cluster.master_in(context.server.link or 0) == context.event.server
+        reason = "It is the master, so it" if is_master else "It"
+        next_step = f"{reason} asks for acceptance at once"
     else:
         next_step = "It waits until this server may propose it"
     retry_note = ""
@@ -325,8 +327,8 @@ def why_answered(context: EventContext) -> RuleExplanation:
         case "Chosen":
             return "answer", (
                 f"Link {outcome['link']} holds request {request}, or the read is as of that link. "
-                f"{context.server_name} has applied it, so it can answer its client: nothing can "
-                "undo it."
+                f"{context.server_name} has applied it, so it answers its client. "
+                f"{_describe_finality(context)}"
             )
         case "Refused":
             return "refused-request", (
@@ -358,9 +360,13 @@ def _explain_success(context: EventContext, client: str, request: str) -> str:
             f"{acknowledged_link} before {client} asked: this answer is out of date. "
             f"{RULE_BROKEN_MARKER}"
         )
-    return (
-        f"{paragraph}: link {link} is decided and applied. No crash and no later round can undo it."
-    )
+    return f"{paragraph}: link {link} is decided and applied. {_describe_finality(context)}"
+
+
+def _describe_finality(context: EventContext) -> str:
+    if context.cluster.bug is None:
+        return "No crash and no later round can undo it."
+    return "If all rules were kept, no crash and no later round could undo it."
 
 
 def _link_contains_request(cluster: ClusterState, link: int, request: str) -> bool:
