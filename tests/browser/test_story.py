@@ -7,6 +7,7 @@ value, and ``data-hand`` marks the buttons that control the playback of moves.
 
 from pathlib import Path
 
+import pytest
 from harness.browser.page import Page
 
 from multipaxos.instruments.lab.story import chapter_parser
@@ -346,3 +347,15 @@ def test_the_story_can_be_read_from_a_disk(page: Page, tmp_path: Path) -> None:
     assert page.event_position == next(
         frame["at"] for frame in load_chapter_json(3)["frames"] if frame["name"] == "3.5"
     )
+
+
+@pytest.mark.parametrize("frame, words", [("7.1", ["Prepare", "Accept"]), ("8.7", ["No: 3.C"])])
+def test_a_picture_shows_the_messages_that_its_text_names(
+    laptop: Page, frame: str, words: list[str]
+) -> None:
+    open_story(laptop, f"#{frame}")
+    wait_for_frame(laptop, frame)
+
+    drawn = str(laptop.find("#picture").get_attribute("textContent"))
+
+    assert [word for word in words if word not in drawn] == []

@@ -283,11 +283,14 @@ def _cleanup_command(run: StoryRun) -> str:
 def _keep_relevant_messages(transition: Transition, executed: ExecutedFrame) -> Transition:
     """Keep only the messages in flight that matter to the story. In a challenge, all may matter."""
     is_challenge = executed.frame.directive_arguments("dare")
+    named = "".join(executed.frame.directive_arguments("in"))  # The directive "in flight".
     drawn = filter(is_drawn, transition.scene["under_way"])
     in_flight = [
         message
         for message in drawn
-        if is_challenge or _is_relevant(message["id"], executed.continuations)
+        if is_challenge
+        or f"{message['from']}->{message['to']} {message['kind']}" in named
+        or _is_relevant(message["id"], executed.continuations)
     ]
     return replace(transition, scene=transition.scene | {"under_way": in_flight})
 

@@ -19,6 +19,7 @@ Parse a chapter of the story, the interactive Paxos tutorial, from Markdown.
     > plain words                           label messages without Paxos terms
     > without clocks                        hide leases; "without stars" hides the chosen marks
     > in short                              show only the frame's last change
+    > in flight A->B Accept, B->A Nack      draw these messages, although they never arrive
     > code Class.method                     on request, show this method of the example program
     > drag clock                            an interactive widget: majorities, clock or backoff
     > dare twice                            a challenge: deliver messages to get two values chosen
@@ -50,6 +51,7 @@ DIRECTIVE = re.compile(
     r"around( \w+)+(: .+)?|look at( \w+)+|show (votes|tickets|attempts|numbers|list|members|rules)|"
     r"customer [w-z] at \w+|plain words|without (clocks|stars)|in short|code [\w.]+|"
     r"drag (majorities|clock|backoff)|dare (twice|double|duel)|solution .+|"
+    r"in flight \w+->\w+ \w+(, \w+->\w+ \w+)*|"
     r"bite I\d+ .+|rule .+|side trip .+|main road|frame( \d+)+"
 )
 CHAPTER_FILE_NAME = re.compile(r"(\d+)-[\w-]+")
