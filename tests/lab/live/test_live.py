@@ -223,7 +223,7 @@ def status(**fields: object) -> ServerStatus:
 @pytest.mark.parametrize(
     "fields, expected",
     [
-        ({}, {"link": 5, "value": '"x"', "is_master": False}),
+        ({}, {"link": 4, "value": '"x"', "is_master": False}),
         ({"value": None}, {"value": "no value"}),
         ({"value": ""}, {"value": '""'}),
         ({"value": "2 keys", "has_keys": True}, {"value": "2 keys"}),
@@ -249,7 +249,7 @@ def test_a_silent_server_keeps_its_value_but_not_its_lease(harness: LiveHarness)
 
     card = harness.live.events_since(0)["cards"]["A"]
 
-    assert card == {"link": 5, "value": '"x"', "is_master": False}
+    assert card == {"link": 4, "value": '"x"', "is_master": False}
 
 
 # -- faults ----------------------------------------------------------------------------------------

@@ -8,10 +8,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import click
 from twisted.internet.task import LoopingCall
 from typing_extensions import override
 
+from multipaxos.chain.links import Chosen
 from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.client import ClientError
 from multipaxos.configuration.config import Config, ConfigError
@@ -25,6 +25,7 @@ from multipaxos.instruments.lab.live.cards import Card
 from multipaxos.instruments.lab.live.stream import EventStream, TraceTail
 from multipaxos.instruments.lab.service import LabService
 from multipaxos.machines.register import Register
+from multipaxos.machines.state_machine import Failure
 from multipaxos.server_status import ServerStatus
 from multipaxos.system.clock import boot_seconds
 from multipaxos.trace import printable
@@ -149,15 +150,19 @@ class _LabControlledServers(ChildServers):
             self._statuses[uid] = None
 
     def _set_value(self, uid: str, value: str) -> str:
-        # The options for a client that contacts only this server.
+        # Not a store, which would turn to another server if this one is cut off.
         targets = TargetServers.from_config(self._config, REQUEST_TIMEOUT_SECONDS, uid)
         arguments = value.split(maxsplit=1) if self._has_keys else ["", value]
         started_at = time.monotonic()
         try:
-            with targets.open_store() as store:
-                store.set(*arguments)
-        except (ClientError, ConfigError, TypeError, click.ClickException) as error:
+            with targets.client() as client:
+                outcome = client.execute("SET", *arguments, timeout_seconds=REQUEST_TIMEOUT_SECONDS)
+        except (ClientError, ConfigError) as error:
             return str(error)
+        if not isinstance(outcome, Chosen):
+            return f"{uid} has not confirmed the value: {outcome.reason}"
+        if isinstance(outcome.result, Failure):
+            return f"{uid} rejects that: {outcome.result.text}"
         milliseconds = (time.monotonic() - started_at) * 1000
         return f"{uid} has set {printable(value, length_max=60)} after {milliseconds:.1f} ms."
 
@@ -167,4 +172,4 @@ def card_of(status: ServerStatus) -> Card:
     if status.link < 0:
         return Card()
     value = status.value if status.value and status.has_keys else brief_state(status.value)
-    return Card(link=status.link + 1, value=value, is_master=status.holds_lease)
+    return Card(link=status.link, value=value, is_master=status.holds_lease)

@@ -8,7 +8,7 @@ class Card:
     """The state of one server. The card is blank until the server has learned a link."""
 
     link: int | None = None
-    """The link that the server is working on."""
+    """The newest link that the server has learned."""
     value: str = ""
     """The server's value, or the number of its keys."""
     is_master: bool = False

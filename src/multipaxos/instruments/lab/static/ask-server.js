@@ -4,10 +4,14 @@ import { storageKeep, storageRead } from "./storage.js";
 
 const ASK_TOKEN_KEY = "multipaxos-lab-token";
 
-/** Return a function that asks the server for *name* with a *body*, and gives its answer. */
-export function createAskServer() {
+/** Return a function that asks the server for *name* with a *body*, and gives its answer. *command* starts that server. */
+export function createAskServer(command = "multipaxos lab") {
   const token = askToken();
-  return (name, body) => askOverHttp(name, body, token);
+  return async (name, body) => {
+    const answer = await askOverHttp(name, body, token, command);
+    if (name === "catalogue" && answer.live) command = "multipaxos cluster --lab";
+    return answer;
+  };
 }
 
 // The token is for one start of one lab. The browser remembers the last one, so that links to runs
@@ -21,7 +25,7 @@ function askToken() {
   return given;
 }
 
-async function askOverHttp(name, body, token) {
+async function askOverHttp(name, body, token, command) {
   let reply;
   try {
     reply = await fetch(`/api/${name}`, {
@@ -31,7 +35,7 @@ async function askOverHttp(name, body, token) {
     });
   } catch {
     throw new Error(
-      "The lab's server does not answer: it has ended. Start `multipaxos lab` again.",
+      `The lab's server does not answer: it has ended. Start \`${command}\` again.`,
     );
   }
   let answer;
@@ -39,7 +43,7 @@ async function askOverHttp(name, body, token) {
     answer = await reply.json();
   } catch {
     throw new Error(
-      "What answers here is not the lab, or it ended meanwhile. Start `multipaxos lab` again.",
+      `What answers here is not the lab, or it ended meanwhile. Start \`${command}\` again.`,
     );
   }
   if (!reply.ok) throw new Error(String(answer?.error ?? `The lab answers with ${reply.status}.`));

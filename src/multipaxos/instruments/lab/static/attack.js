@@ -6,7 +6,7 @@ import { controlButton } from "./controls.js";
 import { domClamp, domNode, domPart } from "./dom.js";
 import { createTheme } from "./theme.js";
 
-const ask = createAskServer();
+const ask = createAskServer("multipaxos attack --lab");
 const beforeForks = [];
 let shown = null;
 let wanted = 0; // the step that was asked for last, which may not be shown yet

@@ -2,34 +2,31 @@
 
 import { controlButton, controlSelect, controlSwitch } from "./controls.js";
 import { domCut, domNode, domSay, domSeconds } from "./dom.js";
+import { LIVE_BACKGROUND, createLiveEvents } from "./live-events.js";
 import { createLiveNetwork } from "./live-network.js";
 import { shareLinkRead } from "./share-link.js";
 
 const LIVE_LOOK_MILLISECONDS = 250;
-const LIVE_LINES_MAX = 200; // shown; the server keeps many more
+const LIVE_EVENTS_MAX = 4000; // kept for the picture; the server keeps many more
 const LIVE_BRANCH = "live";
 const LIVE_FOLLOW_SECONDS = 3;
 const LIVE_SETTLE_SECONDS = 1; // the picture ends this long after the last event that is no background
 const LIVE_FOLLOW_LOOKS = 3; // polls of the cluster per picture
 const LIVE_FREEZE_SECONDS = [1, 5, 30];
 const LIVE_STORY = "The picture shows another run, not this cluster, until “follow” is ticked.";
+const LIVE_NO_MASTER = "No server is master now. The servers elect one if you start them with `multipaxos cluster --lab --elect-master`.";
 const LIVE_ACTIONS = [["kill", "kill -9"], ["restart", "start"], ["pause", "pause"], ["resume", "go on"]];
-const LIVE_POSSIBLE = { up: ["kill", "pause"], paused: ["kill", "resume"], down: ["restart"] };
-const LIVE_UNLISTED = new Set(["trace", "timer set", "timer fired", "timer cancelled", "saved", "answered"]);
-const LIVE_BACKGROUND = new Set([...LIVE_UNLISTED, "sent", "delivered", "dropped", "lease began", "foreign lease"]); // an idle cluster has these too
+const LIVE_POSSIBLE = { up: ["kill", "pause"], paused: ["kill", "resume"], down: ["restart"], unknown: [] };
 const LIVE_DECISIONS = new Set(["resolved", "learned"]);
-const LIVE_TONES = {
-  refused: "bad", dropped: "bad", crashed: "bad", halted: "bad", "round lost": "bad", paused: "warn", resumed: "warn", wires: "warn",
-  resolved: "good", learned: "good", chosen: "good", "caught up": "good", "lease began": "lease", "lease ended": "lease", "foreign lease": "lease",
-};
 
 /** Make the panel in *element*; its tab shows only if the page belongs to a running cluster. */
 export function createLiveView(element, store, actions) {
   const { api } = actions;
+  const askedPanel = history.state?.panel ?? shareLinkRead()?.panel;
   const start = async () => {
     if (!(await api.ask("catalogue")).live) return;
     const live = new LivePanel(element, store, actions, await api.ask("live", { since: 0 }));
-    if (!shareLinkRead()?.panel) actions.setPanel("live");
+    if (!askedPanel) actions.setPanel("live");
     live.look();
     setInterval(() => live.look(), LIVE_LOOK_MILLISECONDS);
   };
@@ -55,16 +52,18 @@ class LivePanel {
     this.network = createLiveNetwork(names, send);
     this.said = domNode("p", { class: "live-said", role: "status", "data-live": "said" });
     this.story = domNode("p", { class: "dim", "data-live": "story", text: LIVE_STORY });
-    this.lines = domNode("ol", { class: "live-lines", "aria-label": "What happens, the newest first", "data-live": "lines" });
+    this.noMaster = domNode("p", { class: "dim", "data-live": "no-master", text: LIVE_NO_MASTER });
+    this.list = createLiveEvents();
     element.append(
       domNode("div", { class: "bar is-spread" }, domNode("h2", { text: "A running cluster" }), follow),
       this.story,
       domNode("div", { class: "live-servers", "data-live": "servers" }, ...this.cards),
+      this.noMaster,
       livePropose(names, send),
       this.said,
+      this.list.element,
       this.network.form,
       domNode("div", { class: "live-row bar" }, "Freeze the last", ...LIVE_FREEZE_SECONDS.map(freeze)),
-      this.lines,
     );
     this.take(told);
     // Following would take the picture away from somebody who steps back, or opens another run.
@@ -83,11 +82,18 @@ class LivePanel {
     if (this.isAsking || document.hidden || (this.element.hidden && !this.follows.checked)) return;
     this.isAsking = true;
     await this.report(async () => {
-      this.take(await this.actions.api.ask("live", { since: this.next }));
+      this.take(await this.actions.api.ask("live", { since: this.next }).catch((error) => this.loseContact(error)));
       this.looks += 1;
       if (this.follows.checked && (this.followed === null || this.looks % LIVE_FOLLOW_LOOKS === 0)) await this.follow();
     });
     this.isAsking = false;
+  }
+
+  /** Stop claiming to know how the servers are, and pass *error* on. */
+  loseContact(error) {
+    for (const card of this.cards) liveShowCard(card, "unknown", { link: null, value: "" });
+    this.noMaster.hidden = true;
+    throw error;
   }
 
   async send(request) {
@@ -100,13 +106,12 @@ class LivePanel {
   take({ first, next, events, said, servers, cards, faults }) {
     const news = events.map((event, place) => ({ number: first + place, event, said: said[place] }));
     this.next = next;
-    this.events = [...this.events, ...news].slice(-20 * LIVE_LINES_MAX);
+    this.events = [...this.events, ...news].slice(-LIVE_EVENTS_MAX);
     Object.entries(servers).forEach(([name, state], place) => liveShowCard(this.cards[place], state, cards[name]));
     this.network.show(faults);
     this.story.hidden = this.store.state.run?.payload.source === "live";
-    const listed = news.filter(({ event }) => !LIVE_UNLISTED.has(event.kind));
-    this.lines.prepend(...listed.slice(-LIVE_LINES_MAX).reverse().map(liveLine));
-    while (this.lines.childElementCount > LIVE_LINES_MAX) this.lines.lastElementChild.remove();
+    this.noMaster.hidden = Object.values(cards).some((card) => card.is_master);
+    this.list.add(news);
   }
 
   /** Ask for a run that ends with the event *last*, and begins *seconds* before the event *anchor*. */
@@ -151,12 +156,6 @@ function livePropose(names, send) {
   return domNode("form", { class: "live-row bar", onsubmit }, "Ask", server, "to set", value, controlButton("set", null, { type: "submit" }));
 }
 
-function liveLine({ event, said }) {
-  return domNode("li", { class: `live-line is-${LIVE_TONES[event.kind] ?? "plain"}`, "data-kind": event.kind },
-    domNode("time", { class: "dim", text: event.time.toFixed(3) }),
-    domNode("span", { text: said }));
-}
-
 function liveCard(name, send) {
   const button = ([action, words]) => controlButton(words, () => send({ action, server: name }), { "data-action": action });
   return domNode("section", { class: "live-card box", "data-server": name, "aria-label": `Server ${name}` },
@@ -178,6 +177,6 @@ function liveShowCard(card, state, about) {
 
 function liveAbout(about, state) {
   if (state === "down") return "its disk stays";
-  const link = about.link === null ? "" : `at link ${about.link}`;
-  return about.is_master ? `${link}, trusts its lease` : link;
+  const link = about.link === null ? "" : `knows link ${about.link}`;
+  return about.is_master ? `master, ${link}` : link;
 }
