@@ -218,7 +218,7 @@ def test_trailing_commands_without_events_are_kept(command: str) -> None:
 
     forked = fork(script, event_count=end, commands=["show"], keep_duration=False).script_run
 
-    assert forked.script.splitlines() == ["propose A x", command, "show"]
+    assert forked.script.splitlines() == ["propose A x", command, "show  # by hand"]
 
 
 def test_every_scenario_can_be_forked_anywhere(scenario_files: list[str]) -> None:

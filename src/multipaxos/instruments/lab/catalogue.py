@@ -1,6 +1,7 @@
 """Lists, as JSON for the simulator's web UI, the strategies, bugs and settings."""
 
 from collections.abc import Mapping
+from itertools import chain
 from typing import Any
 
 from multipaxos.composition import (
@@ -10,6 +11,7 @@ from multipaxos.composition import (
     UNREMOVABLE_STRATEGIES,
 )
 from multipaxos.instruments.bugs import BUGS, Bug
+from multipaxos.instruments.bugs.registry import bugs_by_topic
 from multipaxos.instruments.invariants.names import INVARIANT_NAMES
 from multipaxos.instruments.simulation.nemesis.fault_plan import FAULT_LEVELS
 from multipaxos.instruments.simulation.stage import SETTINGS
@@ -28,9 +30,10 @@ checks only the invariants in INVARIANT_NAMES.
 
 def build_catalogue() -> dict[str, Any]:
     """Return the options that the page's controls can write into a scenario script."""
+    bugs = chain.from_iterable(bugs_by_topic().values())  # Those for beginners come first.
     return {
         "strategies": [_strategy_to_json(name) for name in STRATEGIES],
-        "bugs": [_bug_to_json(BUGS[name]) for name in LAB_BUGS],
+        "bugs": [_bug_to_json(bug) for bug in bugs if bug.name in LAB_BUGS],
         "settings": sorted(SETTINGS),
         "levels": list(FAULT_LEVELS),
     }

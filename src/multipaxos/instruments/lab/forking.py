@@ -6,17 +6,17 @@ that executes it. Messages are delivered either automatically, or manually by th
 """
 
 from collections.abc import Sequence
-from itertools import takewhile
+from itertools import dropwhile, takewhile
 from typing import NamedTuple
 
-from multipaxos.instruments.lab.script import ScriptError
+from multipaxos.instruments.lab.script import MOVE_MARKER, REMAINDER_MARKER, ScriptError
 from multipaxos.instruments.lab.script_runner import (
     ScriptRun,
     append_command,
     run_final_checks,
     run_script_unchecked,
 )
-from multipaxos.instruments.simulation.stage.truncation import truncate_script
+from multipaxos.instruments.simulation.stage.truncation import ScriptPrefix, truncate_script
 
 COMMANDS_MAX = 100
 MICROSECONDS_PER_SECOND = 1_000_000
@@ -30,22 +30,58 @@ class Fork(NamedTuple):
     shared_event_count: int
 
 
-def fork(script: str, *, event_count: int, commands: Sequence[str], keep_duration: bool) -> Fork:
+def fork(
+    script: str, *, event_count: int, commands: Sequence[str], keep_duration: bool, title: str = ""
+) -> Fork:
     """
     Run *script* up to the step with *event_count* events, then execute *commands*.
 
-    With *keep_duration*, a run with automatic delivery lasts as long as the original. Raises
-    ScriptError.
+    With *keep_duration*, a run with automatic delivery lasts as long as the original. A *title*
+    replaces the script's opening comment. Raises ScriptError.
     """
     _validate_fork(event_count, commands)
     # Linearizability is checked at the end of a run, so its verdict is not part of a prefix.
     original = run_script_unchecked(script)
-    prefix = truncate_script(original.stage, event_count)
+    prefix = _shared_prefix(original, event_count)
     kept_lines = _script_prefix(original, prefix.commands)
-    forked = run_script_unchecked("\n".join([*kept_lines, *commands, ""]))
+    if title:
+        body = dropwhile(lambda line: line.startswith("#"), kept_lines)
+        kept_lines = [f"# {' '.join(title.split())}", *body]
+    moves = [command + MOVE_MARKER for command in commands]
+    forked = run_script_unchecked("\n".join([*kept_lines, *moves, ""]))
     if keep_duration:
         forked = _advance_to_original_end(forked, original)
     return Fork(script_run=run_final_checks(forked), shared_event_count=prefix.events)
+
+
+def events_before_first_move(script_run: ScriptRun) -> int | None:
+    """Return how many events precede the user's first move; None if the run is unchanged."""
+    return min(_events_before_marked_commands(script_run, MOVE_MARKER), default=None)
+
+
+def events_after_last_move(script_run: ScriptRun) -> int:
+    """Return how many events the run has before it only lets its remaining time pass."""
+    if not script_run.script.rstrip().endswith(REMAINDER_MARKER):
+        return len(script_run.stage.events)
+    return max(_events_before_marked_commands(script_run, REMAINDER_MARKER), default=0)
+
+
+def _events_before_marked_commands(script_run: ScriptRun, marker: str) -> list[int]:
+    texts = script_run.script.splitlines()
+    steps = script_run.stage.steps_taken
+    return [
+        max((step.events for step in steps if step.line < index), default=0)
+        for index, line in enumerate(script_run.lines)
+        if texts[line.number - 1].endswith(marker)
+    ]
+
+
+def _shared_prefix(original: ScriptRun, event_count: int) -> ScriptPrefix:
+    has_remainder = original.script.rstrip().endswith(REMAINDER_MARKER)
+    if has_remainder and event_count == events_after_last_move(original):
+        # Keep all moves, including those that add no event, such as arming a crash.
+        return ScriptPrefix(commands=tuple(original.stage.performed[:-1]), events=event_count)
+    return truncate_script(original.stage, event_count)
 
 
 def _validate_fork(event_count: int, commands: Sequence[str]) -> None:
@@ -80,7 +116,7 @@ def _advance_to_original_end(forked: ScriptRun, original: ScriptRun) -> ScriptRu
     microseconds = round(missing_seconds * MICROSECONDS_PER_SECOND)
     if microseconds <= 0:
         return forked
-    command = f"advance {microseconds / 1000!r}ms"
+    command = f"advance {microseconds / 1000!r}ms{REMAINDER_MARKER}"
     return append_command(forked, command)
 
 

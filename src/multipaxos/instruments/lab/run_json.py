@@ -25,6 +25,9 @@ is no such event.
   (``offstage``)
 - ``marks``: for each script command other than a setting, the number of ``events`` after it,
   the ``command``, and its ``caption``
+- ``first_move``: for a script that a user has changed by hand, the number of events before the
+  first move; else ``null``
+- ``last_move``: the number of events after the last move; from there on, only time passes
 - ``decisions``: what was chosen: the index ``event``, ``link``, ``proposal``, ``value``,
   ``acceptors``, and the ``voters`` of that link
 - ``proposals``: each proposal's first Accept: the index ``event``, ``link``, ``proposal``,
@@ -49,6 +52,7 @@ from typing import Any, TypeAlias
 
 from multipaxos.instruments.invariants.names import CONSEQUENCES, RULES
 from multipaxos.instruments.lab.explain import explain
+from multipaxos.instruments.lab.forking import events_after_last_move, events_before_first_move
 from multipaxos.instruments.lab.script import CLEANUP_MARKER
 from multipaxos.instruments.lab.script_runner import ScriptRun
 from multipaxos.instruments.lab.trace_corrections import extend_restarted_leases, order_votes_first
@@ -62,7 +66,7 @@ from multipaxos.trace.descriptions.values import (
 )
 from multipaxos.trace.file import plain_event
 
-FORMAT_VERSION = 3
+FORMAT_VERSION = 4
 """The format's version. Increase it with every change that affects the page."""
 
 RunJson: TypeAlias = dict[str, Any]
@@ -89,6 +93,8 @@ def script_run_to_json(script_run: ScriptRun) -> RunJson:
         "script": script_run.script,
         "manual": stage.cluster.is_manual,
         "marks": _command_boundaries(script_run),
+        "first_move": events_before_first_move(script_run),
+        "last_move": events_after_last_move(script_run),
         "end": {"time": stage.cluster.time.now, "timers": _running_timers(stage.cluster)},
     }
 
@@ -125,6 +131,8 @@ def trace_to_json(
         "preamble": 0,
         "values": [_describe_event_value(event) for event in events],
         "marks": [],
+        "first_move": None,
+        "last_move": len(events),
         "judged": list(checked_invariants),
         "remarks": list(remarks),
         "invariants": [

@@ -9,6 +9,10 @@ LINES_MAX = 2_000
 LINE_LENGTH_MAX = 2_000
 CLEANUP_MARKER = "  # offstage"
 """Marks a command that drops irrelevant messages. The diagram treats them as background traffic."""
+MOVE_MARKER = "  # by hand"
+"""Marks a command with which a user has changed a run. The captions are not true beyond it."""
+REMAINDER_MARKER = "  # the remaining time"
+"""Marks the command that lets a changed run last as long as the original."""
 
 
 class ScriptError(MultipaxosError, ValueError):

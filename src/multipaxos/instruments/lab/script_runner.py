@@ -13,6 +13,7 @@ from multipaxos.instruments.lab.final_checks import check_finished_run
 from multipaxos.instruments.lab.script import ScriptError, ScriptLine, parse_script
 from multipaxos.instruments.simulation.clock import TooManyStepsError
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
+from multipaxos.instruments.simulation.scenario import strip_comment
 from multipaxos.instruments.simulation.stage import BadCommandError, Stage
 from multipaxos.trace import printable
 from multipaxos.trace.descriptions.values import truncate
@@ -49,8 +50,7 @@ def run_script(script: str, *, clock: Callable[[], float] = time.monotonic) -> S
 def run_script_unchecked(script: str, *, clock: Callable[[], float] = time.monotonic) -> ScriptRun:
     """Like :func:`run_script`, but skip the final checks, so that the run can be continued."""
     lines = parse_script(script)
-    deadline = clock() + RUN_SECONDS_MAX
-    stage = Stage(tolerant=True, on_step=lambda: _check_limits(stage, clock, deadline))
+    stage = limited_stage(clock)
     for line in lines:
         execute_line(stage, line)
     try:
@@ -61,6 +61,13 @@ def run_script_unchecked(script: str, *, clock: Callable[[], float] = time.monot
     return ScriptRun(script=script, lines=lines, stage=stage)
 
 
+def limited_stage(clock: Callable[[], float] = time.monotonic) -> Stage:
+    """Return a stage that only records violations, and stops a run that exceeds the limits."""
+    deadline = clock() + RUN_SECONDS_MAX
+    stage = Stage(tolerant=True, on_step=lambda: _check_limits(stage, clock, deadline))
+    return stage
+
+
 def append_command(script_run: ScriptRun, command: str) -> ScriptRun:
     """
     Append *command* to *script_run*, changing its stage in place.
@@ -68,7 +75,7 @@ def append_command(script_run: ScriptRun, command: str) -> ScriptRun:
     The run must be unchecked: linearizability is checked once, at the end. Raises ScriptError.
     """
     script = f"{script_run.script.rstrip()}\n{command}\n"
-    line = ScriptLine(number=len(script.splitlines()), command=command)
+    line = ScriptLine(number=len(script.splitlines()), command=strip_comment(command))
     execute_line(script_run.stage, line)
     return ScriptRun(script=script, lines=(*script_run.lines, line), stage=script_run.stage)
 

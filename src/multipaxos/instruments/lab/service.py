@@ -16,6 +16,7 @@ from multipaxos.instruments.lab.regression_export import (
     generate_test_source,
 )
 from multipaxos.instruments.lab.run_json import RunJson, script_run_to_json
+from multipaxos.instruments.lab.script_fitting import fit_script
 from multipaxos.instruments.lab.script_runner import run_script
 from multipaxos.instruments.lab.story.chapter_json import apply_reader_moves, load_chapter_json
 
@@ -65,6 +66,8 @@ class LabService:
         cached_template = cache(page_template)
         self._endpoints: dict[str, Callable[[RequestBody], object]] = {
             "play": lambda body: script_run_to_json(run_script(_get_string(body, "script"))),
+            # Like "play", for a script whose settings were changed.
+            "play_on": lambda body: _play_on(_get_string(body, "script")),
             "fork": self._fork,
             # Runs the model checker on a deliberate bug.
             "explore": lambda body: explore_bug(_get_string(body, "bug")),
@@ -120,6 +123,7 @@ class LabService:
             event_count=_get_count(body, "at"),
             commands=_get_strings(body, "commands"),
             keep_duration=body.get("keep_time", False) is True,
+            title=_get_string(body, "title") if "title" in body else "",
         )
         return script_run_to_json(forked.script_run) | {"forked_at": forked.shared_event_count}
 
@@ -139,6 +143,11 @@ class LabService:
         if self._initial_run is None:
             self._initial_run = self._run_scenario(scenarios()[0].name)
         return self._initial_run
+
+
+def _play_on(script: str) -> RunJson:
+    fitted = fit_script(script)
+    return script_run_to_json(run_script(fitted.script)) | {"remarks": fitted.remarks}
 
 
 def _get_string(body: RequestBody, name: str) -> str:

@@ -3,6 +3,7 @@
 import { captionsOf } from "./captions.js";
 import { domClamp } from "./dom.js";
 import { manualWhyNot } from "./manual-commands.js";
+import { createRunHistory } from "./run-history.js";
 import { RunModel } from "./run-model.js";
 import { runCommandsCaption } from "./run-words.js";
 import { timebarPlaces } from "./timebar-places.js";
@@ -58,9 +59,9 @@ function actionsOfBranches(store) {
   };
   return {
     show,
-    /** Put *payload* in place of the run of the branch at *index*, and show it to its end. */
-    replaceRun(index, payload) {
-      show(state.branches.with(index, { ...state.branches[index], run: new RunModel(payload) }), index);
+    /** Put *payload* in place of the run of the branch at *index*, and show it up to *at*, or to its end. */
+    replaceRun(index, payload, at) {
+      show(state.branches.with(index, { ...state.branches[index], run: new RunModel(payload) }), index, { at });
     },
     showBranch(index) {
       if (state.branches[index] && index !== state.branch) show(state.branches, index, { at: state.at });
@@ -89,6 +90,7 @@ function actionsOfBranches(store) {
 export function createActions(store, api) {
   const state = store.state;
   const branches = actionsOfBranches(store);
+  const runHistory = createRunHistory(store, api, branches.show);
   const asked = async (question, answer) => {
     if (state.busy) return null;
     store.set({ busy: true, notice: api.whyWaiting(), playing: false });
@@ -112,27 +114,35 @@ export function createActions(store, api) {
     const all = [...(beside ? state.branches : kept()), branch];
     branches.show(all, all.length - 1, { at });
   };
-  const fork = (commands, name) => {
+  /** Like `openRun`, but the Back button returns to the runs that *payload* replaces. */
+  const visitRun = (payload, name, options) => {
+    if (!options.beside) runHistory.push(payload);
+    openRun(payload, name, options);
+  };
+  const forkNow = (commands, name) => {
     const { run, at, branch } = state;
-    const isAtEnd = at >= run.events.length && state.branches[branch].forkedAt !== null;
+    // A move after the last one extends the user's own branch, since no move is lost.
+    const isExtension = at >= run.payload.last_move && run.payload.first_move !== null;
+    const words = name || runCommandsCaption(run.payload, commands);
+    const title = isExtension ? "" : `${words.charAt(0).toUpperCase()}${words.slice(1)}`;
     return asked(
-      () => api.ask("fork", { script: run.payload.script, at, commands, keep_time: !run.payload.manual }),
+      () => api.ask("fork", { script: run.payload.script, at, commands, title, keep_time: !run.payload.manual }),
       (payload) => {
-        // A move at the end of the user's own branch extends it, since no future is lost.
-        if (isAtEnd) return branches.replaceRun(branch, payload);
-        const forkedAt = payload.forked_at ?? at;
-        const shown = payload.manual ? payload.events.length : forkedAt;
-        return openRun(payload, name || runCommandsCaption(run.payload, commands), { beside: true, at: shown, parent: branch, forkedAt });
+        if (isExtension) branches.replaceRun(branch, payload, payload.last_move);
+        else openRun(payload, words, { beside: true, at: payload.last_move, parent: branch, forkedAt: payload.forked_at });
       },
     );
   };
+  // A move waits for the one before it.
+  let lastMove = Promise.resolve();
+  const fork = (commands, name) => (lastMove = lastMove.then(() => forkNow(commands, name)));
   /** Play from here. At its end, a run that the user has changed or left unfinished goes on; any other begins again. */
   const playOn = async () => {
-    const { run, at, branches, branch } = state;
+    const { run, at } = state;
     if (at < run.events.length) return store.set({ playing: true });
     const { source, scenario } = run.payload;
     const isUnfinished = source === "script" && !scenario && !api.offline && run.inFlight(at).length > 0;
-    if (branches[branch].forkedAt === null && !isUnfinished) return store.set({ playing: true, at: 1 });
+    if ((run.payload.first_move === null || api.offline) && !isUnfinished) return store.set({ playing: true, at: 1 });
     const payload = await fork(ACTIONS_ONWARD[run.payload.manual ? "manual" : "automatic"]);
     return payload && store.set({ playing: true, at });
   };
@@ -142,10 +152,15 @@ export function createActions(store, api) {
     ...branches,
     api,
     openRun,
-    play(script, name, options = {}) {
+    restore: runHistory.restore,
+    /** Play *script*; with `playsOn`, without the commands that do not fit its settings. */
+    play(script, name, { playsOn = false, ...options } = {}) {
       return asked(
-        () => api.ask("play", { script }),
-        (payload) => openRun(payload, name, options),
+        () => api.ask(playsOn ? "play_on" : "play", { script }),
+        (payload) => {
+          visitRun(payload, name, options);
+          store.set({ notice: payload.remarks.join(" ") });
+        },
       );
     },
     fork(commands, name) {
@@ -161,7 +176,7 @@ export function createActions(store, api) {
     openScenario(name, options = {}) {
       return asked(
         () => api.ask("scenario", { name }),
-        (payload) => openRun(payload, payload.title, options),
+        (payload) => visitRun(payload, payload.title, options),
       );
     },
     select(selection) {

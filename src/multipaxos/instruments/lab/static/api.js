@@ -19,7 +19,7 @@ export function createApi() {
     offline,
     holdsRun: run !== null,
     ask: (name, body = {}, secondsMax) => ask(name, body, secondsMax),
-    opened: async () => run ?? ask("opened", {}),
+    opened: async () => ({ ...(run ?? (await ask("opened", {}))), isOpened: true }),
     start: () => ask.start?.(),
     whyWaiting: () => (ask.isLoading?.() ? "Python is starting in your browser. This takes a few seconds." : ""),
   };

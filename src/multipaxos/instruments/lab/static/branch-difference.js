@@ -24,7 +24,7 @@ export function branchDifference(state) {
 /** Return the commands of the script behind a run; none behind a trace. */
 function branchCommands({ payload }) {
   const [script] = payload.script.split("\n----\n", 1);
-  return script.split("\n").map((line) => line.trim()).filter((line) => line !== "" && !/^(#|expect\b|show\b)/.test(line));
+  return script.split("\n").map((line) => line.replace(/\s#\s.*/, "").trim()).filter((line) => line !== "" && !/^(#|expect\b|show\b)/.test(line));
 }
 
 /** Name *one* and *other*, two branches, by the first command that only one of them has. */

@@ -80,9 +80,8 @@ async function labTabs(api) {
   }
 }
 
-/** Open the panel that the address names, once the tabs are known. On a phone it is further down. */
-async function labPanel(actions, api, tabs) {
-  const panel = shareLinkRead()?.panel;
+/** Open *panel*, once the tabs are known. On a phone it is further down. */
+async function labPanel(actions, api, tabs, panel = shareLinkRead()?.panel) {
   if (!panel) return;
   const waiting = api.whyWaiting();
   if (waiting) actions.notice(waiting);
@@ -132,14 +131,22 @@ function labStart() {
     const isOfHeld = api.holdsRun && asked?.script == null && asked?.scenario == null;
     return api.offline || isOfHeld ? { ...LAB_NOTHING_ASKED, at: asked?.at } : asked;
   };
-  const opened = labOpen(store, actions, api, read() ?? LAB_NOTHING_ASKED);
+  const entry = history.state;
+  const opened = entry?.branches.length ? actions.restore(entry) : labOpen(store, actions, api, read() ?? LAB_NOTHING_ASKED);
   const tabs = opened.then(() => labTabs(api));
-  opened.then(() => labPanel(actions, api, tabs));
-  // A link to the address that is already shown causes no "hashchange".
-  domPart("pages").addEventListener("click", ({ target }) => {
-    if (target.href === location.href) labPanel(actions, api, tabs);
+  opened.then(() => labPanel(actions, api, tabs, entry?.panel));
+  // A link to the address that is already shown must not reset its entry in the history.
+  domPart("pages").addEventListener("click", (event) => {
+    if (event.target.href !== location.href || !location.hash) return;
+    event.preventDefault();
+    labPanel(actions, api, tabs);
   });
-  addEventListener("hashchange", () => {
+  // The browser goes back or forward to an entry, or to a new address, which has no state yet.
+  addEventListener("popstate", ({ state }) => {
+    if (state?.branches.length) {
+      actions.restore(state);
+      return actions.setPanel(state.panel);
+    }
     const asked = read();
     if (asked === null) return;
     if (asked.script !== null || asked.scenario !== null) labOpen(store, actions, api, asked);

@@ -8,17 +8,10 @@ import { whyDecider } from "./why-decider.js";
 
 const PAGE_CAPTION_MAX = 220;
 
-/** Return whether *state* shows a future that a person has made. */
-function pageIsOwn({ branches, branch }) {
-  return (branches[branch]?.forkedAt ?? null) !== null;
-}
-
-/** Return the headline. A user's branch is named after the change, not after the original run. */
+/** Return the headline. */
 function pageTitle({ run, branches, branch }) {
   if (!run) return "";
-  const name = branches[branch]?.name ?? "";
-  const own = pageIsOwn({ branches, branch }) && `${name.charAt(0).toUpperCase()}${name.slice(1)}`;
-  const title = own || run.payload.title || name;
+  const title = run.payload.title || branches[branch].name;
   const bug = run.events[0]?.about?.bug;
   return bug && !run.payload.scenario && !title.includes(bug) ? `${title}, with the bug ${bug}` : title;
 }
@@ -63,8 +56,8 @@ function pageCaption(element) {
   let known = null;
   return (state) => {
     const { run, at } = state;
-    // Beyond the fork the story's words are not true any more: the run itself says what happened.
-    const isOwn = pageIsOwn(state) && at > state.branches[state.branch].forkedAt;
+    // Beyond the first move the story's words are not true any more: the run itself says what happened.
+    const isOwn = at > (run?.payload.first_move ?? Infinity);
     const now = run === null ? "" : isOwn ? (run.payload.said[whyDecider(run.payload, at)] ?? "") : captionsAt(run.payload, at);
     if (words.title !== now) {
       words.textContent = domCut(now, PAGE_CAPTION_MAX);

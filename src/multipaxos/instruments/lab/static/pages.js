@@ -1,6 +1,14 @@
 // The pages of the product, and the links between them.
 
 import { domNode } from "./dom.js";
+import { storageKeep, storageRead } from "./storage.js";
+
+const PAGES_STORY_KEY = "multipaxos-story-place";
+
+/** Let the other pages of this tab link to the story's picture *name*. */
+export function pagesKeepStoryPlace(name) {
+  storageKeep(PAGES_STORY_KEY, name, { inTab: true });
+}
 
 /** Return the address of each page. An exported page says where its site begins; only a site has the manual. */
 export function pagesAddresses() {
@@ -12,7 +20,10 @@ export function pagesAddresses() {
 
 /** Return a link to each page; *here* names the current one. */
 export function pagesLinks(here) {
-  return Object.entries(pagesAddresses())
+  const addresses = pagesAddresses();
+  const place = storageRead(PAGES_STORY_KEY, { inTab: true });
+  if (place && here !== "Story") addresses.Story += `#${place}`;
+  return Object.entries(addresses)
     .filter(([, href]) => href !== undefined)
     .map(([name, href]) => domNode("a", { href, text: name, "data-page": name, "aria-current": name === here ? "page" : null }));
 }

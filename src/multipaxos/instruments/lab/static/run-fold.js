@@ -4,9 +4,9 @@
 import { runIsUnnamed, runMembersOf } from "./run-members.js";
 import { RUN_NO_NUMBER } from "./run-words.js";
 
-/** Kinds that only a running process tells: a trace may begin in the middle of its life. */
+/** Kinds that only a running process tells: a trace may begin in the middle of its life. A client may call a server that is down. */
 const RUN_SIGNS_OF_LIFE = new Set([
-  "delivered", "sent", "saved", "timer set", "timer fired", "timer cancelled", "answered", "called",
+  "delivered", "sent", "saved", "timer set", "timer fired", "timer cancelled", "answered",
   "promised", "accepted", "accepted early", "refused", "resolved", "learned", "caught up", "lease began", "foreign lease",
 ]);
 

@@ -6,7 +6,8 @@ import { createRunExplore } from "./run-explore.js";
 import { runScriptParts, runScriptChoices, runScriptWith } from "./run-script.js";
 import { createRunSwitches } from "./run-switches.js";
 
-const RUN_SANDBOX = "# A cluster of your own\nmaster\nseed 1\nfaults calm 5s\nclients 2 2 5s\nadvance 6s\n";
+// Not `faults calm`: a plan of faults ends by restarting all servers, which would undo a move.
+const RUN_SANDBOX = "# A cluster of your own\nmaster\nseed 1\nautomatic\nclients 2 2 5s\nadvance 6s\n";
 
 /** Make the panel in *element*. */
 export function createRunPanelView(element, store, actions) {
@@ -14,11 +15,13 @@ export function createRunPanelView(element, store, actions) {
   const text = domNode("textarea", { rows: "14", spellcheck: "false", "aria-label": "The script of this run", "data-run": "script" });
   const about = domNode("p", { class: "dim", text: "A run is its script: settings first, then commands. The same script gives the same run. A switch leaves out what a story tells and expects." });
   const switches = domNode("div", { class: "run-switches" });
-  const buttons = runButtons(text, store, actions);
-  const remarks = domNode("ul", { class: "listed", "data-run": "remarks" });
-  element.append(about, domNode("div", { class: "bar" }, ...buttons), remarks, switches, domNode("h3", { text: "Script" }), text);
-  let catalogue = null;
   let names = new Set();
+  const settingsOf = (script) => JSON.stringify(runScriptParts(script, names).settings);
+  const hasNewSettings = () => settingsOf(text.value) !== settingsOf(store.state.run?.payload.script ?? "");
+  const buttons = runButtons(text, store, actions, hasNewSettings);
+  const remarks = domNode("ul", { class: "listed", "data-run": "remarks" });
+  element.append(domNode("div", { class: "bar" }, ...buttons), switches, domNode("h3", { text: "Script" }), about, remarks, text);
+  let catalogue = null;
   const rewrite = (choices) => {
     text.value = runScriptWith(runScriptParts(text.value, names), choices);
     redraw();
@@ -54,17 +57,17 @@ export function createRunPanelView(element, store, actions) {
   }, (error) => actions.notice(error.message));
 }
 
-function runButtons(text, store, actions) {
+function runButtons(text, store, actions, hasNewSettings) {
   const isNothing = () => {
     const isEmpty = text.value.trim() === "" && store.state.run?.payload.source !== "script";
     if (isEmpty) actions.notice("There is no script to play: a trace has none. Write one, or press “A cluster of your own”.");
     return isEmpty;
   };
-  const play = () => isNothing() || actions.play(text.value, "");
+  const play = () => isNothing() || actions.play(text.value, "", { playsOn: hasNewSettings() });
   const beside = async (compares) => {
     if (isNothing()) return;
     const { branch } = store.state;
-    const payload = await actions.play(text.value, "changed", { beside: true, parent: branch });
+    const payload = await actions.play(text.value, "changed", { beside: true, parent: branch, playsOn: hasNewSettings() });
     if (payload && compares) actions.compare(branch);
   };
   const sandbox = () => {

@@ -1,6 +1,7 @@
 // The settings of a script as switches: read from its lines, and written back above the rest.
 
 const RUN_SERVERS = "ABCDEFGHI";
+const RUN_MISFIT = /^ {2}# does not fit: /; // a command that script_fitting.py has left out
 
 /** Take *script* apart: its comment at the top, its settings as [name, words], and the rest. */
 export function runScriptParts(script, settingNames) {
@@ -61,7 +62,7 @@ export function runScriptWith({ top, settings, rest }, choices) {
     ...(choices.network === "automatic" ? ["automatic"] : choices.network === "held" ? [] : [`faults ${choices.network} ${faults}`]),
     ...settings.filter(([name]) => !replaced.has(name)).map(([name, words]) => `${name} ${words}`.trim()),
   ];
-  const kept = rest.filter((line) => !/^\s*(expect\s|#)/.test(line));
+  const kept = rest.map((line) => line.replace(RUN_MISFIT, "")).filter((line) => !/^\s*(expect\s|#)/.test(line));
   const title = top.slice(0, 1).map((line) => line.split(":")[0]);
   const first = kept[0]?.trim() ? [""] : [];
   return [...title, ...(lines.length && top.length ? [""] : []), ...lines, ...first, ...kept].join("\n");

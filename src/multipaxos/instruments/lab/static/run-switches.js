@@ -1,4 +1,4 @@
-// The switches of the run panel: servers, seed, network, strategies, and one bug.
+// The switches of the run panel: one bug, servers, seed, network, and strategies.
 
 import { controlSelect, controlSwitch } from "./controls.js";
 import { domClamp, domNode } from "./dom.js";
@@ -8,7 +8,7 @@ const RUN_NETWORKS = [["held", "held: a person delivers each message"], ["automa
 /** Make the switches for *choices*; *rewrite* is called on each change. */
 export function createRunSwitches(catalogue, choices, rewrite) {
   const change = (patch) => rewrite({ ...choices, ...patch });
-  return [runBasics(catalogue, choices, change), runStrategies(catalogue, choices, change), runBugs(catalogue, choices, change)];
+  return [runBugs(catalogue, choices, change), runBasics(catalogue, choices, change), runStrategies(catalogue, choices, change)];
 }
 
 /** Make a field with its label; *take* gets it after each change. */

@@ -2,7 +2,7 @@
 
 import { createApi } from "./api.js";
 import { domPart, domSay } from "./dom.js";
-import { pagesAddresses, pagesLinks } from "./pages.js";
+import { pagesAddresses, pagesKeepStoryPlace, pagesLinks } from "./pages.js";
 import { shareLinkRead } from "./share-link.js";
 import { createStoryChapters } from "./story-chapters.js";
 import { storyMajorities, storySlider } from "./story-drag.js";
@@ -59,6 +59,7 @@ class Story {
     this.showParts(isOn);
     this.lead();
     storyKeepFocus(focused);
+    pagesKeepStoryPlace(frame.name);
     document.body.dataset.frame = frame.name;
   }
 

@@ -1,0 +1,77 @@
+"""Tests of playing the scenarios with the classic bugs, and of what the lab then says."""
+
+import re
+
+import pytest
+
+from multipaxos.instruments.bugs import BUGS
+from multipaxos.instruments.bugs.beginners import BEGINNER_DEMOS
+from multipaxos.instruments.lab import script_runner
+from multipaxos.instruments.lab.gallery import scenarios
+from multipaxos.instruments.lab.run_json import RunJson, script_run_to_json
+from multipaxos.instruments.lab.script import ScriptError
+from multipaxos.instruments.lab.script_fitting import fit_script
+from multipaxos.instruments.lab.script_runner import run_script
+
+
+def test_a_script_that_fits_is_unchanged() -> None:
+    assert fit_script("propose A x\ndeliver all\n") == ("propose A x\ndeliver all\n", [])
+
+
+def test_only_the_missing_message_of_a_list_is_left_out() -> None:
+    fitted = fit_script("bug no-phase-one\npropose A x\ndeliver A->B Prepare, A->B Accept\n")
+
+    assert fitted.script.splitlines()[2:] == [
+        "  # does not fit: deliver A->B Prepare",
+        "deliver A->B Accept",
+        "deliver all",
+    ]
+
+
+@pytest.mark.parametrize(
+    "script, error", [("bug nonsense\n", "nonsense"), ("master\nflow\nadvance 9999s\n", "too long")]
+)
+def test_bad_settings_and_long_runs_are_still_errors(script: str, error: str) -> None:
+    with pytest.raises(ScriptError, match=error):
+        fit_script(script)
+
+
+def with_bug(script: str, bug: str) -> str:
+    """Rewrite *script* as the page's list of bugs does."""
+    kept = [line for line in script.splitlines() if not re.match(r"expect |bug |#", line)]
+    return "\n".join([f"bug {bug}", *(["master"] if BUGS[bug].master else []), *kept, ""])
+
+
+def false_statements(run: RunJson) -> list[str]:
+    """Return the explanations that the run's own decisions contradict."""
+    false = []
+    for violation in run["violations"]:
+        said = run["said"][violation["event"]]
+        chosen = {
+            decision["value"]
+            for decision in run["decisions"]
+            if decision["link"] == violation["link"] and decision["event"] < violation["event"]
+        }
+        if said.startswith("Two different values are chosen") and len(chosen) < 2:
+            false.append(said)
+        if "no majority has accepted" in said and len(chosen) > 1:
+            false.append(said)
+    has_master = any(event["kind"] == "lease began" for event in run["events"])
+    for _, paragraph in filter(None, run["why"]):
+        if "can undo it" in paragraph or ("It is the master" in paragraph and not has_master):
+            false.append(paragraph)
+    return false
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", BEGINNER_DEMOS)
+def test_each_scenario_plays_with_a_classic_bug_and_is_explained_truly(
+    bug: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(script_runner, "EVENTS_MAX", 5000)  # End an endless delivery sooner.
+    for scenario in scenarios():
+        fitted = fit_script(with_bug(scenario.script, bug))
+
+        run = script_run_to_json(run_script(fitted.script))
+
+        assert false_statements(run) == [], scenario.name
