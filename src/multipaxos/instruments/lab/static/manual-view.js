@@ -6,6 +6,8 @@ import { manualAct, manualButton, manualFocusPicture, manualRow } from "./manual
 import { manualIsHeld, manualOfMessage, manualOfServer, manualTimersOf, manualWhyNot } from "./manual-commands.js";
 import { createManualNetwork } from "./manual-network.js";
 
+const MANUAL_MARGIN_PIXELS = 16; // between a menu and the edge of the window
+
 /** Make the toolbar in *element*. */
 export function createManualView(element, store, actions) {
   const quick = domNode("div", { class: "manual-quick bar", role: "toolbar", "aria-label": "What is selected" });
@@ -34,10 +36,22 @@ export function createManualView(element, store, actions) {
 /** Make a menu that *fill* keeps up to date while it is open. */
 function manualMenu(words, fill, store, actions) {
   const body = domNode("div", { class: "manual-body" });
-  const draw = () => menu.open && fill(body, store.state, actions);
+  const draw = () => {
+    if (!menu.open) return;
+    fill(body, store.state, actions);
+    manualPlace(body, menu.closest("#manual").getBoundingClientRect());
+  };
   const menu = controlMenu(words, body, { class: "manual-menu", "data-manual": words.toLowerCase(), ontoggle: draw });
   store.watch(domOncePerFrame(draw), "run", "at");
   return menu;
+}
+
+/** Keep the *body* of a menu inside the window: below the toolbar's *box* if it fits there, else on the side with more room. */
+function manualPlace(body, box) {
+  const [above, below] = [box.top, innerHeight - box.bottom];
+  const isUpward = body.scrollHeight + MANUAL_MARGIN_PIXELS > below && above > below;
+  body.classList.toggle("is-upward", isUpward);
+  body.style.maxHeight = `${(isUpward ? above : below) - MANUAL_MARGIN_PIXELS}px`;
 }
 
 /** The commands for the message or server that is selected, at hand without a menu. */
