@@ -4,6 +4,7 @@ import json
 
 from multipaxos.composition import STRATEGIES
 from multipaxos.instruments.bugs import BUGS
+from multipaxos.instruments.bugs.beginners import BEGINNER_DEMOS
 from multipaxos.instruments.lab.catalogue import build_catalogue
 from multipaxos.instruments.lab.script_runner import run_script
 
@@ -23,7 +24,9 @@ def test_the_catalogue_is_json_and_lists_all_strategies_and_bugs() -> None:
     hidden = (*operations_bugs, *slow_command_bugs, "copies-not-awaited")
     # Bugs that are injected by patching a server or proxy (`plant`) are not listed either.
     listed = [name for name in BUGS if not (BUGS[name].plant or name in hidden)]
-    assert [bug["name"] for bug in catalogue["bugs"]] == listed
+    names = [bug["name"] for bug in catalogue["bugs"]]
+    assert sorted(names) == sorted(listed)
+    assert names[: len(BEGINNER_DEMOS)] == list(BEGINNER_DEMOS)
     # "met" says where the mistake occurs in practice.
     assert all(bug["rule"] and bug["mistake"] and bug["met"] for bug in catalogue["bugs"])
 
