@@ -91,7 +91,7 @@ def test_a_run_is_forked() -> None:
     answer = lab.post("fork", {"script": SCRIPT, "at": 30, "commands": ["crash B"]})
 
     assert answer.json_body["forked_at"] >= 30
-    assert answer.json_body["script"].endswith("crash B\n")
+    assert answer.json_body["script"].endswith("crash B  # by hand\n")
     assert answer.json_body["events"][-1]["kind"] == "crashed"
 
 

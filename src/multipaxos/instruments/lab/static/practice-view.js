@@ -148,6 +148,7 @@ export function createPracticeView(element, store, actions) {
   choice.addEventListener("change", () => open(choice.value));
   const see = async ({ panel }) => {
     document.body.classList.toggle("is-practising", panel === "practice");
+    domPart("task").hidden = panel !== "practice";
     if (panel !== "practice" || view.exercises) return;
     view.exercises = await actions.api.ask("exercises");
     const names = view.exercises.map(({ name }) => name);

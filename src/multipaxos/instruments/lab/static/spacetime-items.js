@@ -65,7 +65,7 @@ function spacetimeEventItem(payload, index, place, known) {
     return { ...base, type: "chosen", acceptors, value: event.words };
   }
   if (event.kind === "violated") {
-    const [harm] = payload.said[index].split(/ at link |: /, 1);
+    const [harm] = payload.said[index].toLowerCase().split(/ at link |: /, 1);
     const forms = [payload.said[index], harm, "a rule is broken"].filter(Boolean);
     return { ...base, type: "violated", forms: forms.map((words) => `✗ ${words}`) };
   }
