@@ -330,7 +330,7 @@ def test_the_lab_opens_at_the_same_event_as_the_story(page: Page) -> None:
     page.driver.get(page.url.replace("/lab?", "/?") + "#scenario=01_happy_path")
     page.wait_for_run()
     page.click("[data-page=Story]")
-    wait_for_frame(page, "1.1")
+    wait_for_frame(page, "3.5")
 
 
 def test_the_story_can_be_read_from_a_disk(page: Page, tmp_path: Path) -> None:
