@@ -2,6 +2,8 @@
 
 import asyncio
 from contextlib import suppress
+from contextvars import ContextVar
+from queue import SimpleQueue
 from threading import Event
 
 import pytest
@@ -47,6 +49,36 @@ def test_a_function_that_only_puts_is_committed(store, mails):
     store.atomic(lambda: [mails.put([1]), mails.put([2], delay_seconds=3600)])()
 
     assert len(mails) == 2
+
+
+def test_many_puts_take_a_few_commands_and_keep_their_order():
+    """The servers spend far more on a command than on an element."""
+
+    async def main():
+        store = SimulatedStore()
+        queues = [AsyncQueue(store, key=key, type=int) for key in "ab"]
+
+        numbers = await store.atomic(lambda: [queues[n % 2].put(n) for n in range(1000)])()
+
+        (commit,) = store.commits
+        assert (commit.count("RPUSH"), commit.count("SET")) == (2, 2)
+        records = await store.call("LRANGE", "b/#waiting", 0, -1)
+        assert [int(record.split()[0]) for record in records] == numbers[1::2]
+        assert all(number == float(number) for number in numbers)  # As JavaScript reads them.
+
+    run_in_virtual_time(main())
+
+
+def test_a_job_sees_no_context_variable_that_an_earlier_job_has_set(mails):
+    language = ContextVar("language", default="en")
+    seen = SimpleQueue()
+    mails.put([1])
+    mails.put([2])
+
+    mails.start(lambda _: (seen.put(language.get()), language.set("de")))
+
+    assert [seen.get(), seen.get()] == ["en", "en"]
+    mails.stop()
 
 
 def test_a_function_that_raises_puts_nothing(store, mails):

@@ -81,6 +81,36 @@ def test_an_item_stays_whole_through_a_delay_and_a_retry(store, text):
     assert are_whole == 6 * [True]
 
 
+FORKING_PROGRAM = """
+import os, queue, sys
+from multipaxos import connect
+from multipaxos.recipes import Queue
+jobs = Queue(connect(sys.argv[1], timeout_seconds=60), key="forking", lease_seconds=3600)
+statuses = queue.SimpleQueue()
+
+def job(item):
+    if pid := os.fork():
+        statuses.put(os.waitpid(pid, 0)[1])
+    elif item.text == "exit":
+        sys.exit(0)
+
+for text in ("exit", "return"):
+    jobs.put(text)
+jobs.start(job)
+print(statuses.get(), statuses.get())
+jobs.stop()
+print(len(jobs))
+"""
+
+
+def test_a_child_that_a_job_has_forked_ends_with_the_job(cluster):
+    command = [sys.executable, "-W", "ignore", "-c", FORKING_PROGRAM, cluster.addresses]
+
+    output = subprocess.check_output(command, stderr=subprocess.STDOUT, timeout=WAIT_SECONDS_MAX)
+
+    assert output.split() == [b"0", b"0", b"0"]
+
+
 def test_under_asyncio_coroutines_run_as_tasks_and_plain_functions_in_threads(cluster):
     async def main():
         async with connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:

@@ -1,7 +1,7 @@
 """Tests of a queue's ``put``, ``take``, ``done`` and ``give_back``."""
 
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from math import inf, nan
 
@@ -186,6 +186,18 @@ def test_an_item_that_is_given_back_returns_to_the_front_without_limit(simulatio
     assert drain(simulation, queue) == ["a", "b"]
 
 
+@pytest.mark.parametrize("order", [(0, 1, 2), (2, 0, 1)])
+def test_items_that_are_given_back_keep_their_order(simulation, order):
+    queue = new_queue(simulation)
+    put(simulation, queue, *"abcd")
+    items = [take(simulation, queue) for _ in order]
+
+    for index in order:
+        simulation.run(queue.store, partial(queue.give_back, items[index]))
+
+    assert drain(simulation, queue) == [*"abcd"]
+
+
 def test_closing_a_session_returns_its_items_to_waiting_workers(simulation):
     session = AsyncSession(simulation.program(), lease_seconds=600)
     queue, other = AsyncQueue(session, key="q"), new_queue(simulation)
@@ -206,7 +218,7 @@ def test_an_item_of_another_queue_is_refused(simulation):
     put(simulation, queue, "a")
     item = take(simulation, queue)
 
-    with pytest.raises(ValueError, match="not taken from the queue 'other'"):
+    with pytest.raises(ValueError, match="not taken this item from the queue 'other'"):
         simulation.run(queue.store, partial(other.done, item))
 
 
@@ -225,6 +237,23 @@ def test_a_delayed_item_counts_and_arrives_when_it_is_due(simulation):
     assert take(simulation, queue) is None
     assert simulation.wait_for_result(call).text == "soon"
     assert 5 <= call.returned_at - put_at < 5.1
+
+
+def test_items_that_are_due_at_the_same_time_come_in_order(simulation):
+    queue = new_queue(simulation)
+    texts = [*map(str, range(12))]
+    puts = [queue.put(text, delay_seconds=1) for text in texts]
+    for each in puts:
+        simulation.run(queue.store, lambda each=each: each)
+    simulation.wait(1)
+
+    assert drain(simulation, queue) == texts
+
+
+@pytest.mark.parametrize("seconds", [None, "5", datetime(2030, 1, 1, tzinfo=UTC)])
+def test_a_delay_of_another_type_is_refused(simulation, seconds):
+    with pytest.raises(TypeError, match="delay_seconds must be a number or a timedelta"):
+        new_queue(simulation).put("a", delay_seconds=seconds)
 
 
 def test_more_due_items_than_one_write_promotes_come_in_order(simulation, monkeypatch):
@@ -294,14 +323,14 @@ def test_text_that_was_pushed_by_hand_is_an_item(simulation):
 
 
 def test_a_claim_that_has_lost_its_list_is_removed(simulation):
-    simulation.call("SADD", "q/#claims", "1-0-lost")
+    simulation.call("SADD", "q/#claims", "1:0:lost")
 
     assert take(simulation, new_queue(simulation)) is None
     assert simulation.call("KEYS", "*") == ()
 
 
 def test_the_length_counts_more_claims_than_one_request_reads(simulation):
-    names = [f"1-0-{number}" for number in range(130)]
+    names = [f"1:0:{number}" for number in range(130)]
     simulation.call("SADD", "q/#claims", *names)
     for name in names[::43]:
         simulation.call("RPUSH", f"q/#claimed/{name}", "a", "b")

@@ -217,7 +217,9 @@ def test_the_fifth_death_ends_an_item_but_not_its_neighbours(simulation, produce
         "sleep 0.5 a",
         "sleep 0.5 b",
     ]
-    assert errors_of_failed_items(simulation) == ["WorkerDiedError: 5 workers have died"]
+    assert errors_of_failed_items(simulation) == [
+        "WorkerDiedError: 5 workers have died, or have stalled for a lease"
+    ]
 
 
 def test_a_job_that_ends_in_or_after_an_outage_is_finished(simulation, producer, caplog):

@@ -10,6 +10,7 @@ from typing import Any
 from django.tasks import Task, TaskResult
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import TaskResultDoesNotExist
+from django.utils.asyncio import async_unsafe
 
 from multipaxos.django import options
 from multipaxos.django.tasking.queue import TaskQueue, task_queue
@@ -42,6 +43,7 @@ class TaskBackend(BaseTaskBackend):
                 return result
         raise TaskResultDoesNotExist(result_id)
 
+    @async_unsafe  # type: ignore[untyped-decorator]
     def run_queued(self) -> list[TaskResult]:
         """
         For tests: run the due tasks in this thread, until none is left. Return their results.

@@ -43,14 +43,24 @@ RETRY_SECONDS_MAX = 24 * 3600
 """The pauses stop growing at this length."""
 DELAY_SECONDS_MAX = 10**10
 """About 300 years."""
-NUMBER_LIMIT = 2**63
-"""An item's number is random. It is below this, so that it fits a column of SQL."""
+
+
+def _to_seconds(name: str, duration: object) -> float:
+    """Return the argument *name* in seconds. Raises TypeError or ValueError."""
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if not isinstance(seconds, int | float):
+        raise TypeError(f"{name} must be a number or a timedelta, not {duration!r}")
+    if not -inf < seconds <= DELAY_SECONDS_MAX:
+        raise ValueError(f"{name} must be under 300 years, not {duration!r}")
+    return seconds
 
 
 class BaseQueue(WorkerRecipe[QueueWorker]):
     """Keeps items in order until a worker has finished them."""
 
     _noun = "queue"
+    _number_limit = 2**53
+    """An item's number is random. It is below this, so that JavaScript does not round it."""
 
     def __init__(
         self,
@@ -59,7 +69,7 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
         key: str,
         type: object = None,  # noqa: A002 - as in ReplicatedDict
         attempts: int = 10,
-        retry_seconds: float = 10.0,
+        retry_seconds: float | timedelta = 10.0,
         **options: Unpack[RecipeOptions],
     ) -> None:
         """
@@ -72,8 +82,9 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
         """
         super().__init__(store, key=key, **options)
         check_count("attempts", attempts)
-        if not 0 <= retry_seconds <= DELAY_SECONDS_MAX:
-            raise ValueError(f"retry_seconds must be 0 or more, and finite, not {retry_seconds!r}")
+        retry_seconds = _to_seconds("retry_seconds", retry_seconds)
+        if retry_seconds < 0:
+            raise ValueError(f"retry_seconds must be 0 or more, not {retry_seconds!r}")
         self.layout = QueueLayout(self.key)
         self._codec = None if type is None else TypedCodec(type)
         self._attempts_max = attempts
@@ -83,10 +94,7 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
 
     def _new_item(self, value: Any, delay_seconds: float | timedelta) -> tuple[int, Addition]:
         """Return the number of a new item, and the commands that add it."""
-        if isinstance(delay_seconds, timedelta):
-            delay_seconds = delay_seconds.total_seconds()
-        if not -inf < delay_seconds <= DELAY_SECONDS_MAX:
-            raise ValueError(f"delay_seconds must be under 300 years, not {delay_seconds!r}")
+        delay_seconds = _to_seconds("delay_seconds", delay_seconds)
         is_delayed = delay_seconds > 0
         due_ms = ceil(1000 * (self.runner.time_of_day() + max(0, delay_seconds)))
         number = self._new_number()
@@ -95,7 +103,7 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
         return number, Addition(commands, self.layout.type_check(is_delayed=is_delayed))
 
     def _new_number(self) -> int:
-        return int(self.runner.new_id(), 16) % NUMBER_LIMIT
+        return int(self.runner.new_id(), 16) % self._number_limit
 
     def _encode(self, value: Any) -> str:
         if self._codec is not None:
@@ -108,7 +116,7 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
             )
         return text
 
-    async def _add_now(self, number: int, addition: Addition) -> int:
+    async def _send_put(self, number: int, addition: Addition) -> int:
         check_for_fork()
         batcher = self.runner.shared_object(addition.type_check, partial(PutBatcher, self.runner))
         await batcher.put(addition)
@@ -193,7 +201,7 @@ class AsyncQueue(BaseQueue):
         if attempt := current_attempt(self.store):
             attempt.add(addition)
             return number
-        return self._add_now(number, addition)
+        return self._send_put(number, addition)
 
     def start(self, job: Callable[[Item], object], concurrency: int = 1) -> None:
         """
@@ -240,11 +248,7 @@ class AsyncQueue(BaseQueue):
         if self.leases.is_held(item.hold):
             now_ms = int(1000 * self.runner.time_of_day())
             record = Record(item.number, now_ms, item.attempt, 0, item.text)
-            item.hold.release_commands = (
-                *layout.end_claim(claim),
-                ("LPUSH", layout.waiting, record.serialized),
-                layout.wake_workers(self.runner.new_id()),
-            )
+            item.hold.release_commands = layout.give_back(claim, record, self.runner.new_id())
         with self._new_call() as call:
             return await self.leases.release(item.hold, call=call)
 
@@ -276,7 +280,7 @@ class Queue(BaseQueue):
         if attempt := current_attempt(self.store):
             attempt.add(addition)
             return number
-        return run_blocking(self._add_now(number, addition))
+        return run_blocking(self._send_put(number, addition))
 
     def start(self, job: Callable[[Item], object], concurrency: int = 1) -> None:
         """

@@ -51,6 +51,12 @@ def gevent_safe_sleep_function() -> Callable[[float], object]:
     return lambda seconds: never_released.acquire(timeout=seconds)
 
 
+def are_threads_greenlets() -> bool:
+    """Return whether gevent has patched this process, so that its threads share one real thread."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and monkey.is_module_patched("threading")
+
+
 def may_gevent_patch() -> bool:
     """Return whether gevent's patches are imported but not applied, as in gunicorn's new worker."""
     monkey = sys.modules.get("gevent.monkey")

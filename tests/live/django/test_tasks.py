@@ -327,7 +327,51 @@ with transaction.atomic():
 """)
 
 
+def test_enqueue_is_refused_in_a_transaction_whose_commit_django_does_not_report(project):
+    project.start("python manage.py migrate").finish()
+
+    project.run("""
+transaction.set_autocommit(False)
+try:
+    add.enqueue(1)
+except transaction.TransactionManagementError as error:
+    assert "turn autocommit on" in str(error)
+assert len(queue) == 0
+""")
+
+
 # ---------------------------------------------------------------------------------- where they run
+
+
+def test_run_queued_is_refused_in_an_event_loop_before_it_takes_a_task(project):
+    project.run("""
+import asyncio
+from asgiref.sync import sync_to_async
+from django.core.exceptions import SynchronousOnlyOperation
+
+async def test():
+    try:
+        backend.run_queued()
+    except SynchronousOnlyOperation as error:
+        assert "sync_to_async" in str(error)
+    return await sync_to_async(backend.run_queued)()
+
+describe.enqueue()
+assert [result.status for result in asyncio.run(test())] == ["SUCCESSFUL"]
+""")
+
+
+def test_a_process_under_gevent_leaves_an_async_task_to_others(project):
+    """An event loop in one greenlet would make Django refuse the SQL queries of all others."""
+    project.run("""
+run_module.are_threads_greenlets = lambda: True
+describe.enqueue()
+add.enqueue(1)
+
+assert sorted(result.status for result in backend.run_queued()) == ["FAILED", "SUCCESSFUL"]
+(item,) = inspector.read_status(now=0, failed_items_max=1).failed_items
+assert (item.attempts, "runschedules" in item.error) == (10, True)
+""")
 
 
 def test_runschedules_takes_queues_and_a_concurrency_and_finishes_its_tasks(project):

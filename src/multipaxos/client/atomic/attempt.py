@@ -7,6 +7,7 @@ preserves these fields and the key's expiry. So an attempt tracks each object's 
 write replaces everything, as Redis's SET does.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -64,7 +65,7 @@ class BufferedWrite(NamedTuple):
 
 class Addition(NamedTuple):
     """
-    The *commands* that add to a collection without reading it, as a queue's ``put`` does.
+    The *commands* with which a queue's ``put`` adds to collections: RPUSH, ZADD and a last SET.
 
     A transaction does not undo its other commands if one fails. So a commit requires that the read
     *type_check* has an empty result, which it has unless the collection's key has another type.
@@ -77,6 +78,23 @@ class Addition(NamedTuple):
         """Return the error for a type check that has failed."""
         key = self.type_check[1]
         return CommandError(f"WRONGTYPE the key {key!r} belongs to a queue, but holds other data")
+
+
+def merge_additions(additions: Iterable[Addition]) -> list[Command]:
+    """
+    Return the commands of *additions*, with one command for each key.
+
+    The servers spend far more on a command than on an element. Any SET stays behind the others.
+    """
+    elements: dict[Command, list[str]] = defaultdict(list)
+    sets: dict[str, Command] = {}
+    for addition in additions:
+        for command in addition.commands:
+            if command[0] == "SET":
+                sets[command[1]] = command
+            else:
+                elements[command[:2]] += command[2:]
+    return [*((*head, *tail) for head, tail in elements.items()), *sets.values()]
 
 
 class _CachedObject(NamedTuple):

@@ -19,6 +19,7 @@ from multipaxos.client.atomic.attempt import (
     BufferedWrite,
     JsonByKey,
     ReadSnapshot,
+    merge_additions,
 )
 from multipaxos.client.calls import to_ttl_ms
 from multipaxos.client.errors import CommandError, RefusedError, UnknownOutcomeError
@@ -131,7 +132,7 @@ def commit_command(
         commands = mark_stepwise([*map(_write_command, writes)])
     type_checks = dict.fromkeys(addition.type_check for addition in additions)
     conditions += [expect_result(type_check, ()) for type_check in type_checks]
-    commands += [command for addition in additions for command in addition.commands]
+    commands += merge_additions(additions)
     if reservations:
         commands.append(("DEL", *sorted(reservations)))
     return pack_conditional_transaction(conditions, commands)

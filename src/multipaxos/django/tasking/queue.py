@@ -39,6 +39,9 @@ ID_CHARACTERS_MAX = 64
 class TaskQueue(Queue):
     """One of the QUEUES of an entry of TASKS. The value of a worker's item is a ``TaskRun``."""
 
+    _number_limit = 2**63
+    """A number also names a result, so it must differ from those of a whole day's tasks."""
+
     def __init__(self, queue_options: options.TaskQueueOptions) -> None:
         # retry_seconds_after limits the attempts.
         super().__init__(store, key=queue_options.key, attempts=sys.maxsize)
@@ -69,7 +72,7 @@ class TaskQueue(Queue):
         return result
 
     def _add_and_signal(self, addition: Addition, result: TaskResult) -> None:
-        run_blocking(self._add_now(int(result.id), addition))
+        run_blocking(self._send_put(int(result.id), addition))
         send_signal(task_enqueued, result)
 
     def find_result(self, result_id: str) -> TaskResult | None:

@@ -2,10 +2,12 @@
 
 import time
 from dataclasses import replace
+from inspect import iscoroutinefunction
 from threading import Timer
 from traceback import format_exception
 from typing import Any
 
+from django.core.exceptions import ImproperlyConfigured
 from django.tasks import Task, TaskContext, TaskResult
 from django.tasks.signals import task_finished, task_started
 from django.utils.json import normalize_json
@@ -17,6 +19,7 @@ from multipaxos.django.tasking.history import Attempt, History, Message, import_
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.base.worker import is_caused_by_exit
 from multipaxos.recipes.queueing.layout import Record
+from multipaxos.system.threads import are_threads_greenlets
 
 RESULT_TTL_MS = 24 * 3600 * 1000
 RESULT_BYTES_MAX = 2**20
@@ -56,6 +59,12 @@ class TaskRun:
         """Run the task. Raises what it raises, or what has kept it from starting."""
         message = Message.parse(self._record.text)
         task = load_task(message, self._queue)
+        if iscoroutinefunction(task.func) and are_threads_greenlets():
+            # Django would take all greenlets for async code, and refuse their SQL queries.
+            raise ImproperlyConfigured(
+                "an async task cannot run under gevent: set MULTIPAXOS_WEB_SCHEDULES = False, and "
+                "run 'python manage.py runschedules'"
+            )
         is_first_attempt = self._record.due_ms == message.due_ms and not self._record.deaths
         if is_first_attempt and not _has_own_receivers(task_started):
             history = History(message)

@@ -5,10 +5,16 @@ from functools import partial
 from typing import Any
 
 from django.db import connections
+from django.db.transaction import TransactionManagementError
 
 
 def after_sql_commit(action: Callable[[], None]) -> None:
     """Call *action* once all open transactions are committed; never, if one is rolled back."""
+    if any(map(_commits_manually, connections.all(initialized_only=True))):
+        raise TransactionManagementError(
+            "a task cannot wait for a manual commit: turn autocommit on and use "
+            "transaction.atomic, or enqueue in a function under @store.atomic"
+        )
     pending = {*filter(_will_commit, connections.all(initialized_only=True))}
     if not pending:
         action()
@@ -20,6 +26,11 @@ def after_sql_commit(action: Callable[[], None]) -> None:
 
     for connection in [*pending]:
         connection.on_commit(partial(note_commit, connection))
+
+
+def _commits_manually(connection: Any) -> bool:
+    is_open = connection.connection is not None
+    return is_open and not (connection.autocommit or connection.in_atomic_block)
 
 
 def _will_commit(connection: Any) -> bool:

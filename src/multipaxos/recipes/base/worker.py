@@ -6,6 +6,7 @@ A *worker* is the background loop of one recipe object. It outlasts any outage, 
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import partial
 from inspect import isawaitable, signature
@@ -61,7 +62,8 @@ class Worker:
         job = partial(self.job, *arguments)
         runner: Any = self.runner
         if not runner.is_async:
-            check_job_has_run(job())
+            # As in a task, context variables do not outlive the job, such as Django's time zone.
+            check_job_has_run(copy_context().run(job))
             return True
         from asyncio import CancelledError  # noqa: PLC0415 - blocking programs do not need asyncio
 

@@ -20,7 +20,7 @@ T = TypeVar("T")
 STUCK_SECONDS = 600
 """A queue is stuck if a due item has waited this long."""
 FRONT_ITEMS = 8
-"""The oldest item is looked for among this many, because returned items go to the front."""
+"""The oldest item is looked for among this many, because a worker may have put items back."""
 ITEMS_PER_REQUEST = 32
 
 

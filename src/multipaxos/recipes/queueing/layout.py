@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import count
 from typing import NamedTuple, Self
 
 from multipaxos.machines.keyspace.lock_records import NEW_ITEM_PREFIX, QUEUE_WAKE_SUFFIX
@@ -10,8 +11,11 @@ from multipaxos.machines.state_machine import Command
 
 WAKE_TTL_MS = "1000"
 RETRIED = "retried"
+GIVEN_BACK = -1
+"""The *deaths* of a claim that was left on purpose, so that taking it over counts none."""
 
 _RECORD = re.compile(r"([0-9]{1,20}) ([0-9]{1,20}) ([0-9]{1,20}) ([0-9]{1,20}) (.*)", re.DOTALL)
+_delay_numbers = count()
 
 
 class Record(NamedTuple):
@@ -52,12 +56,12 @@ class ClaimName(NamedTuple):
     @property
     def serialized(self) -> str:
         """The name as it appears in keys."""
-        return "-".join(map(str, self))
+        return ":".join(map(str, self))
 
     @classmethod
     def parse(cls, stored: str) -> Self:
         """Parse *stored*. Raises ValueError."""
-        taken_at_us, deaths, unique_id = stored.split("-", 2)
+        taken_at_us, deaths, unique_id = stored.split(":", 2)
         return cls(int(taken_at_us), int(deaths), unique_id)
 
 
@@ -124,7 +128,7 @@ class QueueLayout:
     def claim_of_lease(self, lease_key: str) -> str:
         """Return the name of the claim that has *lease_key*. Raises ValueError."""
         if not lease_key.startswith(self.lease("")):
-            raise ValueError(f"this item was not taken from the queue {self.key!r}")
+            raise ValueError(f"this release has not taken this item from the queue {self.key!r}")
         return lease_key.removeprefix(self.lease(""))
 
     def add(self, record: Record, *, is_delayed: bool) -> tuple[Command, ...]:
@@ -142,8 +146,9 @@ class QueueLayout:
 
     def delay(self, record: Record) -> tuple[Command, ...]:
         """Return the commands that keep *record* until it is due."""
-        # Each delay has another name, so a worker that promotes it late cannot end the next one.
-        name = f"{record.number}-{record.failures}"
+        # Equal due times are sorted by name. And as each delay has another name, a worker that
+        # promotes an item late cannot end its next delay.
+        name = f"{next(_delay_numbers):012}-{record.number}-{record.failures}"
         return (
             ("RPUSH", self.delayed_item(name), record.serialized),
             ("ZADD", self.delayed, str(record.due_ms), name),
@@ -166,6 +171,16 @@ class QueueLayout:
     def end_claim(self, claim: str) -> tuple[Command, ...]:
         """Return the commands that delete *claim*, with any items that it still has."""
         return ("DEL", self.lease(claim), self.claimed(claim)), ("SREM", self.claims, claim)
+
+    def give_back(self, claim: str, record: Record, unique_id: str) -> tuple[Command, ...]:
+        """Return the commands that replace *claim* by an abandoned claim, which keeps its place."""
+        name = ClaimName(ClaimName.parse(claim).taken_at_us, GIVEN_BACK, unique_id).serialized
+        return (
+            *self.end_claim(claim),
+            ("RPUSH", self.claimed(name), record.serialized),
+            ("SADD", self.claims, name),
+            self.wake_workers(unique_id),
+        )
 
     def wake_workers(self, unique_id: str) -> Command:
         """Return the command for a write that moves items. Such a write may exceed the quota."""

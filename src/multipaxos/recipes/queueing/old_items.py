@@ -55,8 +55,8 @@ class OldItems:
         if last is None:
             return 0, {self._last_key: None}
         _, front = await self._call.execute("LINDEX", self._layout.waiting, "0")
-        if front is not None and _goes_first(parse_record(front)):
-            return 0, None
+        if front is not None and parse_record(front).due_ms == 0:
+            return 0, None  # An older item has been moved already.
         held, free = await self._scan(_numbers(bounds), count)
         if free:
             head = min([*held, max(free) + 1])
@@ -126,11 +126,6 @@ def find_old_queues(store: Store, prefix: str) -> Iterator[str]:
         has_bounds = all(bound and bound.isdecimal() for bound in (first, last))
         if has_bounds and store.keys(f"{escape_pattern(key)}/item/*"):
             yield key
-
-
-def _goes_first(record: Record) -> bool:
-    """Return whether *record* is itself an old item, or has been taken before."""
-    return record.due_ms == 0 or record.failures > 0
 
 
 def _numbers(bounds: Bounds) -> range:

@@ -8,7 +8,7 @@ the caller whose turn it is also sends the puts of those behind it.
 from copy import copy
 from dataclasses import dataclass
 
-from multipaxos.client.atomic.attempt import Addition
+from multipaxos.client.atomic.attempt import Addition, merge_additions
 from multipaxos.client.errors import UnknownOutcomeError
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, expect_result
@@ -63,15 +63,12 @@ class PutBatcher:
 
     async def _send(self, puts: list[_Put]) -> None:
         first = puts[0].addition
-        # Each addition ends by waking the workers, and once is enough.
-        commands = [command for put in puts for command in put.addition.commands[:-1]]
+        commands = merge_additions(put.addition for put in puts)
         has_right_type = expect_result(first.type_check, ())
         error: MultipaxosError | None = None
         try:
             with RecipeCall(self._runner, self._runner.call_limiter) as call:
-                reply = await call.transact(
-                    {}, *commands, first.commands[-1], conditions=[has_right_type]
-                )
+                reply = await call.transact({}, *commands, conditions=[has_right_type])
         except MultipaxosError as failure:
             error = failure
         else:

@@ -1,5 +1,6 @@
 """A pool of threads or tasks, which are started as they are needed."""
 
+import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
@@ -49,6 +50,12 @@ class SlotPool:
         self._busy: set[_Slot] = set()
         self._idle: list[_Slot] = []
         self._is_closed = False
+        self._pid = os.getpid()
+
+    @property
+    def is_forked(self) -> bool:
+        """Whether this is a child that some work has forked. Its slot ends with that work."""
+        return os.getpid() != self._pid
 
     @property
     def busy_count(self) -> int:
@@ -73,7 +80,7 @@ class SlotPool:
 
     async def _serve(self, slot: _Slot, _: RecipeCall) -> None:
         self._callers.add(self._runner.current_caller())
-        while True:
+        while not self.is_forked:
             await slot.has_news.wait_until(lambda: slot.work or self._is_closed)
             if slot.work is None:
                 return

@@ -134,7 +134,7 @@ class QueueWorker(Worker):
 
     def _note_free_slot(self) -> None:
         self._slot_is_free.notify()
-        if (call := self.call) is not None:
+        if (call := self.call) is not None and not self._slots.is_forked:
             call.cancel()
 
     def _count_free_slots(self) -> int:
@@ -176,11 +176,14 @@ class QueueWorker(Worker):
 
     async def _attempt(self, item: Item, record: Record, stored_record: str) -> tuple[Command, ...]:
         if record.deaths >= DEATHS_MAX:
-            return self._fail(item, record, WorkerDiedError(f"{record.deaths} workers have died"))
+            problem = f"{record.deaths} workers have died, or have stalled for a lease"
+            return self._fail(item, record, WorkerDiedError(problem))
         try:
             item.value  # noqa: B018 - it raises if the item does not fit the type
             await self.call_job(item)
         except self.job_errors as error:
+            if self._slots.is_forked:
+                raise
             if is_caused_by_exit(error):
                 return self._put_back(stored_record)
             return self._retry_or_fail(item, record._replace(failures=item.attempt), error)

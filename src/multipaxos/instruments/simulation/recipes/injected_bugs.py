@@ -290,7 +290,7 @@ class PutOutsideCommit(AsyncQueue):
 
         async def send(_: RecipeCall) -> None:
             with suppress(ClientError):
-                await self._add_now(number, addition)
+                await self._send_put(number, addition)
 
         self.runner.new_job(send).start()
         return number
