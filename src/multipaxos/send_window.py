@@ -4,6 +4,19 @@ Backpressure: keeps a backlog of requests where they can still be dropped.
 A request that has been sent costs the cluster its work, even if its caller has given up. So a
 cluster that is sent more than it can serve soon works only for callers that have left. Clients and
 servers prevent that by sending only as much as is answered in good time.
+
+Writes wait in their store, proxy or server, where newer ones overtake those that could no longer
+succeed. Users may meet these cases:
+
+- A server that has held a store's write for a second refuses it with the code ``BUSY``. The store
+  sends it again, or raises RefusedError if its time is up.
+- Slow disks are no overload, but each sync carries only about 48 kB of short writes. Once callers
+  wait for more than half of their timeout, some writes time out.
+- Lua scripts, and the writes of an embedded server, are not held back.
+- Between the servers, a lost datagram is repeated after a few round trips, or after a second if it
+  acknowledged more than 64 kB.
+- Only on Linux does a server see what TCP has yet to deliver. Elsewhere, under gVisor, or behind a
+  TCP proxy, it may send a slow follower the same writes twice.
 """
 
 from collections import OrderedDict, defaultdict

@@ -7,6 +7,10 @@ invitation of a server that is frozen or dead lapses by itself, and no call has 
 A server of an older release invites nobody.
 
 An invitation only chooses a route. Any server answers correctly, and recognizes a resent request.
+
+A store uses the master while its own server is down, frozen, cut off or behind, or while that
+server's syncs take 10 ms or more. It also uses the master with ``lease_reads``, under gVisor, and
+unless it shares the server's PID namespace on Linux 5.6 or newer.
 """
 
 from pathlib import Path

@@ -5,6 +5,18 @@ Each client gets its own upstream connection. The primary keeper connects to its
 output gate holds the replies until the writes are durable. Any other keeper connects to the
 primary's port, which it finds in the head record of the replicated log. A connection is closed when
 the primary's term ends.
+
+Clients see these small differences from a standalone Valkey:
+
+- The reply to ``CLIENT PAUSE ALL`` arrives only when the pause ends.
+- ``CLIENT LIST`` shows a Unix socket as the address of every client.
+- ``MONITOR`` keeps the keeper and the cluster busy while it runs.
+- ``WAIT`` and ``INFO`` report the cluster as one replica, at port 0.
+- A user's own replica can connect to any keeper, but its output buffer has no limit.
+- To end a script that has already written, restart the primary keeper instead of sending ``SHUTDOWN
+  NOSAVE``.
+- If all writes of a ``BITFIELD`` fail under ``OVERFLOW FAIL``, a failover loses the zeros with
+  which it has created or extended a string. The string's bits read the same.
 """
 
 import asyncio

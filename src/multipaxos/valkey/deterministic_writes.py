@@ -17,6 +17,23 @@ Otherwise the rest of the transaction would run without it.
 
 ``MONITOR`` and the command statistics show the script. A wrapped ``SORT`` also raises the keyspace
 event ``restore``. With ``CLIENT TRACKING``, a wrapped command counts as a read of its key.
+
+These commands are wrapped:
+
+- ``SORT`` with ``STORE``, if it has ``ALPHA`` and a ``BY`` pattern, or a pattern with ``->``.
+- On a hash whose fields expire: ``COPY``, and also ``HDEL``, ``HGETDEL``, ``HPERSIST`` and the four
+  ``HEXPIRE`` commands with several fields.
+
+They cannot be wrapped in the following cases, which users must avoid:
+
+- A user's script or function, or a module, calls the command. Sort by numbers, give each hash
+  command only one field, and do not copy a hash whose fields expire.
+- The command is renamed with ``rename-command``. Keep its original name.
+- The user may not run ``EVAL``, or its ACL rules contain a selector, ``%R~`` or ``%W~``. Remove
+  those rules, and allow ``EVAL`` and ``HEXISTS``. For ``SORT`` and ``COPY``, also allow ``DUMP``
+  and ``RESTORE``. For ``COPY``, also allow ``TYPE``, ``HLEN``, ``PEXPIRETIME``, ``SELECT`` and
+  ``DEL``.
+- The user of a ``COPY`` may use only some databases. Do not copy a hash whose fields expire.
 """
 
 from collections.abc import Iterator, Sequence

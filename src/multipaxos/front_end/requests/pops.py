@@ -8,7 +8,16 @@ copies of the pop. Instead, a no-op is submitted under the same request id. The 
 the pop or the no-op, whichever reaches the replicated log first, and the result shows which it was.
 
 If the pop was applied, the popped element is pushed back. An element that the command has moved to
-another list stays there.
+another list stays there, because its worker may already have resumed it.
+
+A popped element can still be lost in these cases:
+
+- The server sent the reply, but the caller never read it. The caller died just then, or its host
+  had vanished, which a server takes up to a minute to notice. Redis has the same gap.
+- The caller's server or proxy stopped between the pop and the reply, or before it had put the
+  element back.
+- The caller's server was cut off during the pop, and caught up from a snapshot in which the element
+  was gone, but the pop's reply was not kept. If the caller is still connected, it gets ``UNKNOWN``.
 """
 
 from collections.abc import Callable

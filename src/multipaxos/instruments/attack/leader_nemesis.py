@@ -7,6 +7,12 @@ broadcasts some kind of message more often than the others do.
 
 The faults are aimed at the twelve bugs in https://github.com/donglin-wang/broken-rafts, and find
 eight of them within about 90 s.
+
+The faults do not reveal a mistake that only delays an election or a follower, or a mistake that
+needs a late ``init``. They reveal two other mistakes only with luck:
+
+- A leader treats any reply from a follower as acknowledging the whole log.
+- A leader answers reads from its own copy, but steps down before another leader is elected.
 """
 
 from collections import Counter

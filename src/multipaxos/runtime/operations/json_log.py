@@ -3,6 +3,31 @@ A server's output as JSON lines, for log collectors.
 
 The JSON lines contain the same text as the normal output, and go to the same streams. A line that
 reports a trace event also contains the fields of that event.
+
+The field ``event`` is ``message``, a kind of trace event, or one of these, with these further
+fields:
+
+- ``start``, ``stop``, ``halt``: ``release``
+- ``crash``, ``serving``, ``not serving``: none
+- ``chain``, ``restore``: ``chain``
+- ``given up`` (the cluster was replaced): ``chain``, ``peer``
+- ``master``: ``master``, ``reason``
+- ``peer gone``, ``peer back``, ``tcp blocked``, ``tcp open``: ``peer``
+- ``peer release``: ``peer``, ``protocol``
+- ``membership``: ``members``, ``link``
+- ``rules``: ``rules``, ``link``
+- ``admin``: ``user``, ``address``, ``command``
+- ``users``: ``digest``
+- ``wrong password``, ``subscribers dropped``: ``count``, ``user``, ``address``
+- ``refused``: ``count``, ``command``, ``user``, ``address``, ``reason``
+- ``revoked``: ``user``, ``count``
+- ``open write`` (a proxy's client left during a write): ``count``, ``command``, ``user``
+- ``host vanished``: ``count``, ``address``
+- ``client dropped``: ``user``, ``address``
+- ``audit``: ``lost``
+- ``internal error``: ``traceback``
+- ``slow disk``: ``seconds``
+- ``alarm``, ``alarm ended``: ``alarm``
 """
 
 import io

@@ -3,6 +3,16 @@ A Lua 5.1 interpreter in which scripts reach nothing but Redis commands.
 
 A result may depend on the server that runs the script: ``math`` uses its C library, and its locale
 decides which characters are letters. All servers still store the same data.
+
+The libraries differ from those of Redis in these ways:
+
+- ``redis.log`` does nothing.
+- A change to a ``cjson`` setting lasts only until the script ends.
+- Of a script's flags, only ``no-writes`` has an effect.
+- A seeded ``math.random`` returns other numbers.
+- A fraction that is passed to ``redis.call`` may be formatted differently, such as ``1e-5`` for
+  ``0.00001``.
+- ``cjson.decode`` may refuse JSON that is nested more than 500 levels deep.
 """
 
 import secrets

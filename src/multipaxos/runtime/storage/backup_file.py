@@ -1,10 +1,28 @@
-"""
+r"""
 The backup file format: JSON lines with a header, the *entries* (key-value pairs) and a checksum.
 
 A backup holds the state after one link.
 
 The first line is the header, the last is a checksum of all the others, and each line between holds
 one entry. A backup contains no Paxos votes and no client sessions.
+
+- The header gives the format's version (``multipaxos_backup``), the cluster's id (``chain``), and
+  the last link that is included (``link``). If the backup was taken with ``--stale``, the rules
+  include ``"possibly_behind": 1``.
+- Each entry is ``[key, value]``. The entries are in no particular order. If the state machine has
+  no keys, its whole state is one entry with the key ``null``.
+- A binary value is ``\u0000mpx64:`` followed by its bytes in base64. In keys and older values, a
+  byte that is not valid UTF-8 is the character U+10FF00 plus the byte's value. A key is in base64
+  only if it begins with ``\u0000mpx64:`` itself.
+- An expiring value is ``[value, expiry]``. The expiry and the header's ``time`` are the chain's
+  time in microseconds. A third item may follow. If a client gave the expiry as a Unix time, the
+  third item is that time in milliseconds. If the third item is a string, it names another key, with
+  which this key expires.
+- A key's version can follow in a list of its own: ``["ann", 7260000000, ["5f3a"]]``. If the key has
+  no expiry of its own, the expiry is ``2**63 - 1``.
+- A collection is a value that begins with ``\u0000mpx64:§``. A large collection also has pages,
+  which are entries whose keys begin with ``\u0000mpx64:#``.
+- A key or page of database 1 to 15 begins with ``\u0000mpx64:@`` and two digits.
 """
 
 import gzip

@@ -4,7 +4,15 @@ The model checker's model of whole servers: a few links, with leases, restarts a
 Read the modules in this order: ``bounds``, ``events``, ``model``, ``server``, ``states``,
 ``history``, ``checker``, ``replay``, ``case``.
 
-The command for pipelining in docs/checking.md stays under a million states with any of these:
+The model leaves out the strategies ``pipelining`` and ``heartbeats``, unless ``--with`` names them.
+Without a master, or with a bug or a user's strategy, it leaves out ``express``, ``expiry``,
+``recovery``, ``upgrade``, ``strangers``, ``replay``, ``parts``, ``comparison`` and ``courtesy``
+too. This command explores pipelining::
+
+    multipaxos explore --model chain --elect-master --elected --with pipelining
+        --without group-commit --links 3 --writes 0 --firings 0
+
+It stays under a million states with any of these further options:
 
 - ``--writes 1 --crashes 1``: a rival and a crash.
 - ``--swaps 1 --reads 1 --firings 1 --proposers 1``: a lease renewal and a read.
