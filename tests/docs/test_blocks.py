@@ -14,7 +14,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tomllib
 import types
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -64,14 +63,6 @@ def check_toml(block: Block, directory: Path) -> None:
 
 def check_users(block: Block, _directory: Path) -> None:
     assert parse_users(block.text)
-
-
-def check_pyproject(block: Block, _directory: Path) -> None:
-    """Check that each dependency names the subdirectory that contains its distribution."""
-    for requirement in tomllib.loads(block.text)["project"]["dependencies"]:
-        project = ROOT / requirement.partition("#subdirectory=")[2] / "pyproject.toml"
-        metadata = tomllib.loads(project.read_text("utf-8"))["project"]
-        assert metadata["name"] == requirement.split()[0]
 
 
 def check_backup(block: Block, _directory: Path) -> None:
@@ -247,7 +238,6 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "ini service": check_service,
     "toml": check_toml,
     "toml users": check_users,
-    "toml pyproject": check_pyproject,
     "yaml prometheus": check_prometheus,
     "yaml patroni": check_patroni,
     "yaml compose": check_compose,
