@@ -225,7 +225,7 @@ def test_the_exercises_are_checked_in_the_page(page: Page, site_url: str) -> Non
     assert submit_solution(page, FORGETFUL_SOLUTION) == "Not yet: two different values are chosen."
     assert page.title == "What promise.py does"
     stored = json.loads(page.run_js("return localStorage.getItem('multipaxos-practice')"))
-    assert stored == {"promise": {"source": FORGETFUL_SOLUTION, "isRight": False}}
+    assert stored == {"promise": {"source": FORGETFUL_SOLUTION}}
 
 
 def test_the_404_page_links_to_the_index_under_any_path(
