@@ -62,6 +62,14 @@ def test_the_run_goes_on_after_a_failure_and_keeps_each_log(check: Check, tmp_pa
     assert (tmp_path / "later.log").read_text().endswith("\ndone\n")
 
 
+def test_a_failed_make_shows_its_cause(check: Check, tmp_path: Path) -> None:
+    (tmp_path / "Makefile").write_text("outer:\n\t@$(MAKE) inner\ninner:\n\t@echo broken; false\n")
+
+    result = check(Part("make", command="make --print-directory outer"))
+
+    assert table(result) == {"make": ("failed", "broken")}
+
+
 def test_a_command_does_not_hide_that_the_tests_before_it_failed(check: Check) -> None:
     part = Part("both", (definitions.Tests(("tests",)),), command="true", pytest="false")
 

@@ -13,6 +13,8 @@ SKIPPED_TESTS = re.compile(r"^SKIPPED \[(\d+)\] \S+: (.*)", re.MULTILINE)
 SKIPPED_ROW = re.compile(r"^\S+: NOT RUN: .*", re.MULTILINE)
 """Matches the report of ``make surroundings``."""
 PASSED_TESTS = re.compile(r"^=+ (\d+) passed", re.MULTILINE)
+MAKES_OWN_LINE = re.compile(r"^make(\[\d+\])?: (\w+ directory |\*\*\* \[).*", re.MULTILINE)
+"""Matches what make adds to the output of a command that has failed."""
 INSTALL = "apt-get install "
 
 
@@ -41,7 +43,7 @@ class Result:
 def outcome_of(exit_code: int, log: str, *, may_skip: bool) -> tuple[Outcome, str]:
     """Return the outcome of a part that has ended by itself, and a note for the table."""
     if exit_code:
-        last_line = log.strip().rpartition("\n")[2].strip("= ")
+        last_line = MAKES_OWN_LINE.sub("", log).strip().rpartition("\n")[2].strip("= ")
         return Outcome.COULD_NOT_RUN if exit_code == UNAVAILABLE else Outcome.FAILED, last_line
     notes = SKIPPED_ROW.findall(log)
     if skipped := SKIPPED_TESTS.findall(log):

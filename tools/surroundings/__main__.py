@@ -73,9 +73,11 @@ def main(*, rows: tuple[str, ...], new: str, old: str, alone: bool, seconds: int
             measured[name] = _measure(name, commits, directory, seconds)
     report = format_report(measured, not_run)
     (directory / "report.txt").write_text(f"{report}\n", encoding="utf-8")
-    print(f"\n{report}")
-    if not measured or any(map(failures, measured.values())):
-        sys.exit(1)
+    print(f"\n{report}", flush=True)
+    if not measured:
+        sys.exit("No row could run.")
+    if causes := [f"{name}: {cause}" for name in measured for cause in failures(measured[name])]:
+        sys.exit("; ".join(causes))
 
 
 def _measure(name: str, commits: dict[Side, str], directory: Path, seconds: int) -> list[Pair]:
