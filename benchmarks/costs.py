@@ -346,7 +346,6 @@ def main(mib: int, seconds: float, replicas: int, *, rewrites: bool) -> None:
     require("nsenter", package="util-linux")
     enter_private_network()
     logging.getLogger("multipaxos").setLevel(logging.ERROR)  # It warns that we are only a client.
-    load_average, *_ = os.getloadavg()
     with bridged_hosts(replicas) as hosts:
         memory_rows = [*map(_show_progress, _memory_rows(hosts[:SERVERS], mib))]
         idle_rows = [*map(_show_progress, _idle_rows(hosts, seconds))]
@@ -358,7 +357,6 @@ def main(mib: int, seconds: float, replicas: int, *, rewrites: bool) -> None:
     method = (
         report.describe_environment(versions),
         f"Each figure is from one run, with {mib} MiB of data or a rest of {seconds:g} s.",
-        f"The load average before the first run was {load_average:.1f}.",
     )
     memory_columns = ("memory for each byte: peak / afterwards", *MEMORY_COLUMNS)
     tables = report.table(memory_columns, memory_rows), report.table(IDLE_COLUMNS, idle_rows)

@@ -304,7 +304,6 @@ def main(bursts: int, other_python: str | None, *, rewrites: bool) -> None:
     """Measure on loopback, and then between three hosts."""
     versions = find_versions()
     enter_private_network()
-    load_average, *_ = os.getloadavg()
     this_host = Host(LOOPBACK)
     results = {"loopback": compare_calls([this_host] * SERVERS, CALLS, bursts, other_python)}
     with bridged_hosts(SERVERS, round_trip_seconds=ROUND_TRIP_SECONDS) as hosts:
@@ -316,7 +315,6 @@ def main(bursts: int, other_python: str | None, *, rewrites: bool) -> None:
     method = (
         report.describe_environment(versions),
         f"Each time is the median of {bursts * BURST_CALLS:,} calls.",
-        f"The load average before the first run was {load_average:.1f}.",
     )
     paragraphs = table_of_calls(results), caches, "\n".join(method)
     headline = headline_of(results)

@@ -252,10 +252,13 @@ class RecipeCall:
 
     async def read_all(self, *reads: Command) -> Reply:
         """Return the results of *reads*. A few reads with short results see the same moment."""
-        replies = [
-            await self.execute(*cast("Command", pack_batch(reads[start:][:PIPELINE_COMMANDS_MAX])))
-            for start in range(0, len(reads), PIPELINE_COMMANDS_MAX)
-        ]
+        starts = range(0, len(reads), PIPELINE_COMMANDS_MAX)
+        batches = [pack_batch(reads[start : start + PIPELINE_COMMANDS_MAX]) for start in starts]
+        try:
+            replies = [await self.execute(*cast("Command", batch)) for batch in batches]
+        except CommandError:
+            await self.execute(*reads[0])  # Its error says why, as with a custom state machine.
+            raise
         results = [result for reply in replies for result in reply.result]
         for index, result in enumerate(results):
             if isinstance(result, Failure):  # The batch has left the read out, or it has failed.
