@@ -36,3 +36,26 @@ def test_a_second_chosen_value_is_not_said_to_lack_a_majority(laptop: Page) -> N
     assert laptop.find_all("[data-lamp=I1][data-state=broken]")
     assert laptop.find("[data-lamp=I7]").get_attribute("data-state") == "holds"
     assert "no majority" not in laptop.text("#spacetime")
+
+
+def test_a_typing_mistake_is_an_error_also_with_new_settings(laptop: Page) -> None:
+    laptop.open("#scenario=01_happy_path")
+    laptop.press_on_page("2")
+    laptop.fill(SCRIPT_FIELD, "master\npropose A x\ncrash Q\n")
+
+    laptop.click("[data-run=play]")
+
+    notice = laptop.wait(lambda: laptop.text("#notice"), "an answer")
+    assert notice.startswith("line 3, crash Q: 'Q' is not a server")
+
+
+def test_a_script_plays_on_after_an_exploration(laptop: Page) -> None:
+    laptop.open("#scenario=01_happy_path")
+    laptop.press_on_page("2")
+    laptop.select_option("[data-run=bug]", "no-phase-one")
+    laptop.click("[data-run=explore]")
+    laptop.wait(lambda: "shortest" in laptop.title, "the exploration")
+
+    laptop.click("[data-run=play]")
+
+    assert "does not fit" in laptop.wait(lambda: laptop.text("#notice"), "an answer")

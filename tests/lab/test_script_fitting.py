@@ -15,11 +15,15 @@ from multipaxos.instruments.lab.script_runner import run_script
 
 
 def test_a_script_that_fits_is_unchanged() -> None:
-    assert fit_script("propose A x\ndeliver all\n") == ("propose A x\ndeliver all\n", [])
+    script = "propose A x\ndeliver all\n"
+
+    assert fit_script(script, original=script) == (script, [])
 
 
 def test_only_the_missing_message_of_a_list_is_left_out() -> None:
-    fitted = fit_script("bug no-phase-one\npropose A x\ndeliver A->B Prepare, A->B Accept\n")
+    original = "propose A x\ndeliver A->B Prepare, A->B Accept\n"
+
+    fitted = fit_script(f"bug no-phase-one\n{original}", original=original)
 
     assert fitted.script.splitlines()[2:] == [
         "  # does not fit: deliver A->B Prepare",
@@ -33,7 +37,22 @@ def test_only_the_missing_message_of_a_list_is_left_out() -> None:
 )
 def test_bad_settings_and_long_runs_are_still_errors(script: str, error: str) -> None:
     with pytest.raises(ScriptError, match=error):
-        fit_script(script)
+        fit_script(script, original=script)
+
+
+@pytest.mark.parametrize("command", ["delivr all", "crash Q", "expect chosen 1 y"])
+def test_a_new_command_that_fails_is_an_error(command: str) -> None:
+    original = "propose A x\ndeliver A->B Prepare\n"
+
+    with pytest.raises(ScriptError, match=f"line 4, {command}: "):
+        fit_script(f"bug no-phase-one\n{original}{command}\n", original=original)
+
+
+def test_a_command_that_was_left_out_may_be_left_out_again() -> None:
+    original = "bug no-phase-one\npropose A x\n  # does not fit: deliver A->B Prepare\n"
+    script = "seed 2\nbug no-phase-one\npropose A x\ndeliver A->B Prepare\n"
+
+    assert "# does not fit: deliver A->B Prepare" in fit_script(script, original=original).script
 
 
 def with_bug(script: str, bug: str) -> str:
@@ -70,7 +89,7 @@ def test_each_scenario_plays_with_a_classic_bug_and_is_explained_truly(
 ) -> None:
     monkeypatch.setattr(script_runner, "EVENTS_MAX", 5000)  # End an endless delivery sooner.
     for scenario in scenarios():
-        fitted = fit_script(with_bug(scenario.script, bug))
+        fitted = fit_script(with_bug(scenario.script, bug), original=scenario.script)
 
         run = script_run_to_json(run_script(fitted.script))
 

@@ -27,12 +27,14 @@ class _EndlessDeliveryError(Exception):
     """The servers never stop sending messages."""
 
 
-def fit_script(script: str) -> FittedScript:
+def fit_script(script: str, *, original: str) -> FittedScript:
     """
     Comment out the commands of *script* that fail, and then deliver the messages that are left.
 
-    Raises ScriptError if the settings are invalid, or the run is too long.
+    *original* is the script before its settings were changed. Raises ScriptError if the settings
+    are invalid, if the run is too long, or if a command fails that *original* does not have.
     """
+    original_commands = {line.command for line in parse_script(original.replace(MISFIT_PREFIX, ""))}
     texts = extract_script(script).splitlines()
     stage = limited_stage()
     misfits: list[str] = []
@@ -40,6 +42,10 @@ def fit_script(script: str) -> FittedScript:
     try:
         while remaining:
             line = remaining[0]
+            if line.command not in original_commands:
+                # The user has just typed it, and must learn what is wrong with it.
+                execute_line(stage, remaining.popleft())
+                continue
             fits = [(part, _try(stage, line.number, part)) for part in _split_list(line.command)]
             if failed := [part for part, is_fit in fits if not is_fit]:
                 misfits += failed

@@ -67,7 +67,7 @@ class LabService:
         self._endpoints: dict[str, Callable[[RequestBody], object]] = {
             "play": lambda body: script_run_to_json(run_script(_get_string(body, "script"))),
             # Like "play", for a script whose settings were changed.
-            "play_on": lambda body: _play_on(_get_string(body, "script")),
+            "play_on": _play_on,
             "fork": self._fork,
             # Runs the model checker on a deliberate bug.
             "explore": lambda body: explore_bug(_get_string(body, "bug")),
@@ -145,8 +145,8 @@ class LabService:
         return self._initial_run
 
 
-def _play_on(script: str) -> RunJson:
-    fitted = fit_script(script)
+def _play_on(body: RequestBody) -> RunJson:
+    fitted = fit_script(_get_string(body, "script"), original=_get_string(body, "original"))
     return script_run_to_json(run_script(fitted.script)) | {"remarks": fitted.remarks}
 
 

@@ -153,10 +153,10 @@ export function createActions(store, api) {
     api,
     openRun,
     restore: runHistory.restore,
-    /** Play *script*; with `playsOn`, without the commands that do not fit its settings. */
-    play(script, name, { playsOn = false, ...options } = {}) {
+    /** Play *script*; with an `original`, without that script's commands that do not fit the new settings. */
+    play(script, name, { original, ...options } = {}) {
       return asked(
-        () => api.ask(playsOn ? "play_on" : "play", { script }),
+        () => (original ? api.ask("play_on", { script, original }) : api.ask("play", { script })),
         (payload) => {
           visitRun(payload, name, options);
           store.set({ notice: payload.remarks.join(" ") });

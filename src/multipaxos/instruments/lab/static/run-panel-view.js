@@ -17,8 +17,9 @@ export function createRunPanelView(element, store, actions) {
   const switches = domNode("div", { class: "run-switches" });
   let names = new Set();
   const settingsOf = (script) => JSON.stringify(runScriptParts(script, names).settings);
-  const hasNewSettings = () => settingsOf(text.value) !== settingsOf(store.state.run?.payload.script ?? "");
-  const buttons = runButtons(text, store, actions, hasNewSettings);
+  let unedited = ""; // the script as the last run has put it into the field
+  const originalIfNewSettings = () => (settingsOf(text.value) === settingsOf(unedited) ? undefined : unedited);
+  const buttons = runButtons(text, store, actions, originalIfNewSettings);
   const remarks = domNode("ul", { class: "listed", "data-run": "remarks" });
   element.append(domNode("div", { class: "bar" }, ...buttons), switches, domNode("h3", { text: "Script" }), about, remarks, text);
   let catalogue = null;
@@ -37,7 +38,7 @@ export function createRunPanelView(element, store, actions) {
   const follow = ({ run }) => {
     const isScript = run?.payload.source === "script";
     // An exploration has no script: the settings that led to it stay.
-    if (run?.events[0].engine !== "exploration") text.value = isScript ? run.payload.script.split("\n----\n", 1)[0] : "";
+    if (run?.events[0].engine !== "exploration") text.value = unedited = isScript ? run.payload.script.split("\n----\n", 1)[0] : "";
     text.placeholder = isScript ? "" : "This run comes from a trace: no script gives it.";
     remarks.replaceChildren(...(run?.payload.remarks ?? []).map((remark) => domNode("li", { text: remark })));
     redraw();
@@ -57,17 +58,17 @@ export function createRunPanelView(element, store, actions) {
   }, (error) => actions.notice(error.message));
 }
 
-function runButtons(text, store, actions, hasNewSettings) {
+function runButtons(text, store, actions, originalIfNewSettings) {
   const isNothing = () => {
     const isEmpty = text.value.trim() === "" && store.state.run?.payload.source !== "script";
     if (isEmpty) actions.notice("There is no script to play: a trace has none. Write one, or press “A cluster of your own”.");
     return isEmpty;
   };
-  const play = () => isNothing() || actions.play(text.value, "", { playsOn: hasNewSettings() });
+  const play = () => isNothing() || actions.play(text.value, "", { original: originalIfNewSettings() });
   const beside = async (compares) => {
     if (isNothing()) return;
     const { branch } = store.state;
-    const payload = await actions.play(text.value, "changed", { beside: true, parent: branch, playsOn: hasNewSettings() });
+    const payload = await actions.play(text.value, "changed", { beside: true, parent: branch, original: originalIfNewSettings() });
     if (payload && compares) actions.compare(branch);
   };
   const sandbox = () => {
