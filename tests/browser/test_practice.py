@@ -148,6 +148,34 @@ def test_typing_in_another_tab_keeps_a_solution(laptop: Page, other_exercise: st
     assert laptop.value(".practice-code").strip() == solution.strip()
 
 
+def test_a_full_storage_does_not_bring_older_code_back(laptop: Page) -> None:
+    open_exercises(laptop)
+    laptop.find(".practice-code").send_keys("# saved")
+    laptop.run_js(
+        "Storage.prototype.setItem = () => { throw new DOMException('', 'QuotaExceededError'); }"
+    )
+
+    assert submit_solution(laptop, CORRECT_SOLUTION) == "Right."
+
+    assert laptop.value(".practice-code") == CORRECT_SOLUTION
+    assert "✓" in open_title(laptop)
+
+
+def test_starting_over_twice_keeps_a_solution(laptop: Page) -> None:
+    open_exercises(laptop)
+    submit_solution(laptop, CORRECT_SOLUTION)
+    laptop.click("[data-practice=again]")
+    laptop.find(".practice-code").send_keys("# a second try")
+    laptop.click("[data-practice=again]")
+
+    laptop.click("[data-practice=undo]")
+    assert "# a second try" in laptop.value(".practice-code")
+    laptop.click("[data-practice=undo]")
+
+    assert laptop.value(".practice-code") == CORRECT_SOLUTION
+    assert "✓" in open_title(laptop)
+
+
 def test_a_reload_opens_the_exercise_that_was_open(laptop: Page) -> None:
     open_exercises(laptop)
     choose_exercise(laptop, "learner")

@@ -17,8 +17,9 @@ function progressRead() {
  * `discarded`. *changedElsewhere* is called when another tab may have changed it.
  */
 export function createPracticeProgress(changedElsewhere) {
-  let all = progressRead(); // The only copy, if the storage is disabled.
-  const reread = () => (all = { ...all, ...progressRead() });
+  let all = progressRead();
+  let unsaved = {}; // What a full or disabled storage has refused. It is newer than what the storage has.
+  const reread = () => (all = { ...all, ...progressRead(), ...unsaved });
   const of = (name) => {
     // Release 0.14.0 saved `isRight` instead of `passed`.
     const { isRight, ...work } = all[name] ?? {};
@@ -37,7 +38,8 @@ export function createPracticeProgress(changedElsewhere) {
     keep(name, patch) {
       reread();
       all[name] = { ...of(name), ...patch };
-      storageKeep(PROGRESS_KEY, JSON.stringify(all));
+      const isSaved = storageKeep(PROGRESS_KEY, JSON.stringify(all));
+      unsaved = isSaved ? {} : { ...unsaved, [name]: all[name] };
     },
   };
 }

@@ -128,11 +128,15 @@ export function createPracticeView(element, store, actions) {
     practiceScrollTo(pane, editor.lineToEdit(PRACTICE_STUB));
   };
   const again = controlButton("Start over", () => replace(exercise().skeleton), { "data-practice": "again" });
-  const undo = controlButton("Undo", () => replace(progress.of(view.name).discarded), { title: "Bring back the code that was replaced", "data-practice": "undo" });
+  const earlierSource = () => {
+    const { discarded, passed } = progress.of(view.name);
+    return [discarded, passed].find((source) => source !== undefined && source !== editor.value);
+  };
+  const undo = controlButton("Undo", () => replace(earlierSource()), { title: "Bring back the code that was replaced, or else the last code that was right", "data-practice": "undo" });
   const showWork = () => {
-    const { source = exercise().skeleton, discarded } = progress.of(view.name);
+    const { source = exercise().skeleton } = progress.of(view.name);
     if (editor.value !== source) editor.value = source;
-    undo.hidden = discarded === undefined || discarded === source;
+    undo.hidden = earlierSource() === undefined;
     const mark = ({ name }) => (progress.isSolved(name) ? "✓ " : "");
     choice.replaceChildren(...controlOptions(view.exercises.map((one, place) => [one.name, `${mark(one)}${place + 1}. ${one.title}`]), view.name));
   };
