@@ -103,6 +103,19 @@ def test_back_returns_to_a_branch_from_the_story(laptop: Page) -> None:
     assert_own_branch_is_shown(laptop)
 
 
+def test_the_link_to_the_lab_returns_to_a_branch_from_the_exercises(laptop: Page) -> None:
+    open_changed_scenario(laptop)
+    laptop.click("[data-page=Exercises]")
+    laptop.find(".practice-code")
+
+    laptop.click("[data-page=Lab]")
+
+    assert_own_branch_is_shown(laptop)
+    assert laptop.find("#spacetime").is_displayed()
+    laptop.click("[data-page=Exercises]")
+    laptop.wait(lambda: laptop.text("#task"), "the exercise again")
+
+
 def test_a_branch_survives_a_failed_check_of_an_exercise(laptop: Page) -> None:
     solution = (Path(__file__).parents[1] / "practice/solutions/promise.py").read_text()
     open_changed_scenario(laptop)

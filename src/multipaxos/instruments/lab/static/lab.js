@@ -135,11 +135,17 @@ function labStart() {
   const opened = entry?.branches.length ? actions.restore(entry) : labOpen(store, actions, api, read() ?? LAB_NOTHING_ASKED);
   const tabs = opened.then(() => labTabs(api));
   opened.then(() => labPanel(actions, api, tabs, entry?.panel));
-  // A link to the address that is already shown must not reset its entry in the history.
+  // The lab and the exercises are one page. Loading it again would close the runs that are open.
   domPart("pages").addEventListener("click", (event) => {
-    if (event.target.href !== location.href || !location.hash) return;
-    event.preventDefault();
-    labPanel(actions, api, tabs);
+    const opensElsewhere = event.ctrlKey || event.metaKey || event.shiftKey;
+    if (opensElsewhere) return;
+    if (event.target.dataset.page === "Lab" && store.state.run) {
+      event.preventDefault();
+      actions.setPanel(null);
+    } else if (event.target.href === location.href && location.hash) {
+      event.preventDefault();
+      labPanel(actions, api, tabs);
+    }
   });
   // The browser goes back or forward to an entry, or to a new address, which has no state yet.
   addEventListener("popstate", ({ state }) => {
