@@ -79,6 +79,16 @@ def false_statements(run: RunJson) -> list[str]:
     for _, paragraph in filter(None, run["why"]):
         if "can undo it" in paragraph or ("It is the master" in paragraph and not has_master):
             false.append(paragraph)
+        if re.search("acceptance of nothing[.]|restarts the timer|its timer It", paragraph):
+            false.append(paragraph)
+    for proposal in run["proposals"]:
+        chosen = {
+            decision["value"]
+            for decision in run["decisions"]
+            if decision["link"] == proposal["link"] and decision["event"] < proposal["event"]
+        }
+        if "no other value can be. So" in proposal["text"] and chosen - {proposal["value"]}:
+            false.append(proposal["text"])
     return false
 
 

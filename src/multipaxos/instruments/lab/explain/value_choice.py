@@ -110,7 +110,13 @@ def _explain_bound_choice(cluster: ClusterState, ballot: Ballot) -> str:
         )
     else:
         paragraph += f"That binds {proposer}: "
-    paragraph += f"{adopted_value} may be chosen already, and no other value can be. "
+    paragraph += f"{adopted_value} may be chosen already"
+    chosen_values = [choice.value for choice in cluster.choices_by_link.get(ballot.link, ())]
+    other_values = [value for value in chosen_values if value != highest.value]
+    if other_values and cluster.bug is not None:
+        paragraph += f". But with the bug, {describe_value(other_values[0])} is chosen. "
+    else:
+        paragraph += ", and no other value can be. "
     if highest.value not in (None, ballot.value):
         proposed_value = describe_value(ballot.value)
         return f"{paragraph}Yet {proposer} asks for {proposed_value}. {RULE_BROKEN_MARKER}"

@@ -4,6 +4,8 @@ Explain trace events about master elections and leases.
 A foreign lease is another server's lease.
 """
 
+import math
+
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.invariants.names import (
     LINEARIZABLE,
@@ -254,10 +256,18 @@ def why_forwarded(context: EventContext) -> RuleExplanation:
     )
 
 
+def _restarts_lease_timer(context: EventContext) -> bool:
+    lease = context.server.lease
+    if lease is None or lease["lease"] != context.fields["timer"]:
+        return False
+    # A bid that wins at once begins its lease before the trace shows the start of its timer.
+    # The times of events are rounded to microseconds.
+    return not math.isclose(lease["from"], context.event.seconds, abs_tol=1e-6)
+
+
 def why_left_hourglass_set(context: EventContext) -> RuleExplanation:
     """Explain the start of a lease timer. Bids alternate between two: left and right hourglass."""
-    lease = context.server.lease
-    if lease is not None and lease["lease"] == context.fields["timer"]:
+    if _restarts_lease_timer(context):
         return "bid", (
             f"{context.server_name} restarts the timer of its current lease, and so trusts it for "
             f"{format_duration(context.fields['after'])} from now on: longer than the others "

@@ -183,9 +183,10 @@ def why_wiped(context: EventContext) -> RuleExplanation:
 
 def why_halted(context: EventContext) -> RuleExplanation:
     """Explain why a server stops permanently."""
+    reason = safe_text(context.fields["reason"]).removesuffix(".")
     return "halt", (
-        f"{context.server_name} stops, and says why: {safe_text(context.fields['reason'])} It "
-        "sends nothing more, which is always safe."
+        f"{context.server_name} stops, and says why: {reason}. It sends nothing more, which is "
+        "always safe."
     )
 
 

@@ -69,7 +69,9 @@ def _describe_changes(context: EventContext) -> str:
     else:
         had_accepted = last_save["accepted"]
         had_promised = last_save["promised"]
-    if fields["accepted"] != had_accepted:
+    if fields["accepted"] == NO_PROPOSAL and had_accepted != NO_PROPOSAL:
+        changes.append(f"that it has forgotten its acceptance of {format_proposal(had_accepted)}")
+    elif fields["accepted"] != had_accepted:
         changes.append(
             f"its acceptance of {describe_acceptance(fields['accepted'], fields['value'])}"
         )
