@@ -349,7 +349,16 @@ def test_the_story_can_be_read_from_a_disk(page: Page, tmp_path: Path) -> None:
     )
 
 
-@pytest.mark.parametrize("frame, words", [("7.1", ["Prepare", "Accept"]), ("8.7", ["No: 3.C"])])
+@pytest.mark.parametrize(
+    "frame, words",
+    [
+        ("6.3", ["Promise 2.C"]),
+        ("7.1", ["Prepare", "Accept"]),
+        ("7.24", ["Please propose this"]),
+        ("8.6", ["Accepted"]),
+        ("8.7", ["No: 3.C"]),
+    ],
+)
 def test_a_picture_shows_the_messages_that_its_text_names(
     laptop: Page, frame: str, words: list[str]
 ) -> None:
