@@ -20,6 +20,13 @@ def test_a_script_that_no_longer_fits_plays_on(laptop: Page) -> None:
     assert laptop.find_all("[data-lamp=I4][data-state=broken]")
 
 
+def test_the_button_that_the_notice_names_is_in_view(laptop: Page) -> None:
+    play_with_bug(laptop, "01_happy_path", "no-phase-one")
+
+    assert laptop.text("[data-run=explore]") in laptop.text("#notice")
+    assert laptop.is_in_view("[data-run=explore]")
+
+
 def test_commands_that_were_left_out_return_without_the_bug(laptop: Page) -> None:
     play_with_bug(laptop, "01_happy_path", "no-phase-one")
 

@@ -32,6 +32,16 @@ def test_only_the_missing_message_of_a_list_is_left_out() -> None:
     ]
 
 
+def test_the_remark_speaks_of_a_bug_only_if_one_is_chosen() -> None:
+    original = "propose A x\ndeliver A->C Prepare\n"
+
+    (buggy_remark,) = fit_script(f"bug no-phase-one\n{original}", original=original).remarks
+    (plain_remark,) = fit_script(f"servers A B\n{original}", original=original).remarks
+
+    assert "bug" in buggy_remark
+    assert "bug" not in plain_remark
+
+
 @pytest.mark.parametrize(
     "script, error", [("bug nonsense\n", "nonsense"), ("master\nflow\nadvance 9999s\n", "too long")]
 )

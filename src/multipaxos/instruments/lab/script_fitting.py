@@ -60,11 +60,18 @@ def fit_script(script: str, *, original: str) -> FittedScript:
             texts[line.number - 1] = MISFIT_PREFIX + line.command
     if not misfits:
         return FittedScript(script, [])
+    return FittedScript("\n".join([*texts, ""]), [_remark(script, first_misfit=misfits[0])])
+
+
+def _remark(script: str, *, first_misfit: str) -> str:
+    """Say that commands of *script* were left out, and how to see the effect of its bug, if any."""
     remark = (
-        f"The script does not fit these settings, first at “{misfits[0]}”. The run leaves out "
-        "what does not fit. To see what a bug can break, press “Try every order of events”."
+        f"The script does not fit these settings, first at “{first_misfit}”. "
+        "The run leaves out what does not fit."
     )
-    return FittedScript("\n".join([*texts, ""]), [remark])
+    if any(line.command.startswith("bug ") for line in parse_script(script)):
+        remark += " To see what the bug can break, press “Try every order of events”."
+    return remark
 
 
 def _split_list(command: str) -> list[str]:

@@ -3,7 +3,7 @@
 import { controlButton } from "./controls.js";
 import { domNode } from "./dom.js";
 
-const EXPLORE_ABOUT = "Searches a small cluster, with the bug chosen above, for the shortest run that breaks an invariant. The other settings do not apply.";
+const EXPLORE_ABOUT = "Searches a small cluster, with the chosen bug, for the shortest run that breaks an invariant. The other settings do not apply.";
 
 /** Make the button and its result; *chosenBug* returns the name of the bug, or "". */
 export function createRunExplore(store, actions, chosenBug) {
@@ -11,12 +11,12 @@ export function createRunExplore(store, actions, chosenBug) {
   const explore = async () => {
     if (store.state.busy) return;
     const bug = chosenBug();
-    result.textContent = "Searching. This may take half a minute.";
+    result.textContent = `${EXPLORE_ABOUT} This may take half a minute.`;
     const found = await actions.explore(bug);
     const bounds = Object.entries(found?.bounds ?? {}).filter(([, most]) => most > 0).map((bound) => bound.join(" "));
     result.textContent = found ? `With ${bug || "no bug"}: ${found.said} Bounds: ${bounds.join(", ")}.` : "";
     result.scrollIntoView({ block: "nearest" });
   };
-  const button = controlButton("Try every order of events", explore, { "data-run": "explore" });
-  return domNode("div", {}, domNode("h3", { text: "Explore" }), domNode("p", { class: "dim", text: EXPLORE_ABOUT }), button, result);
+  const button = controlButton("Try every order of events", explore, { title: EXPLORE_ABOUT, "data-run": "explore" });
+  return { button, result };
 }

@@ -21,7 +21,8 @@ export function createRunPanelView(element, store, actions) {
   const originalIfNewSettings = () => (settingsOf(text.value) === settingsOf(unedited) ? undefined : unedited);
   const buttons = runButtons(text, store, actions, originalIfNewSettings);
   const remarks = domNode("ul", { class: "listed", "data-run": "remarks" });
-  element.append(domNode("div", { class: "bar" }, ...buttons), switches, domNode("h3", { text: "Script" }), about, remarks, text);
+  const bar = domNode("div", { class: "bar" }, ...buttons);
+  element.append(bar, switches, domNode("h3", { text: "Script" }), about, remarks, text);
   let catalogue = null;
   const rewrite = (choices) => {
     text.value = runScriptWith(runScriptParts(text.value, names), choices);
@@ -53,7 +54,10 @@ export function createRunPanelView(element, store, actions) {
   api.ask("catalogue").then((told) => {
     catalogue = told;
     names = new Set(told.settings);
-    switches.after(createRunExplore(store, actions, () => runScriptChoices(runScriptParts(text.value, names).settings).bug));
+    const explore = createRunExplore(store, actions, () => runScriptChoices(runScriptParts(text.value, names).settings).bug);
+    // The notice that may follow "Play" names this button, so both must be in view together.
+    bar.append(explore.button);
+    bar.after(explore.result);
     redraw();
   }, (error) => actions.notice(error.message));
 }
