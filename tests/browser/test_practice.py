@@ -161,6 +161,23 @@ def test_a_full_storage_does_not_bring_older_code_back(laptop: Page) -> None:
     assert "✓" in open_title(laptop)
 
 
+def test_a_warning_shows_while_the_storage_refuses_the_work(laptop: Page) -> None:
+    warning = "[data-practice=unsaved]"
+    open_exercises(laptop)
+    laptop.run_js(
+        "window.setItem = Storage.prototype.setItem;"
+        "Storage.prototype.setItem = () => { throw new DOMException('', 'QuotaExceededError'); }"
+    )
+
+    laptop.find(".practice-code").send_keys("# refused")
+    assert "Your work is not saved" in laptop.text("#panel-practice")
+    assert laptop.is_in_view(warning)
+
+    laptop.run_js("Storage.prototype.setItem = window.setItem")
+    laptop.find(".practice-code").send_keys(", then saved")
+    assert laptop.text(warning) == ""
+
+
 def test_starting_over_twice_keeps_a_solution(laptop: Page) -> None:
     open_exercises(laptop)
     submit_solution(laptop, CORRECT_SOLUTION)

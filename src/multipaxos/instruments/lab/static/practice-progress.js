@@ -35,6 +35,7 @@ export function createPracticeProgress(changedElsewhere) {
   return {
     of,
     isSolved: (name) => of(name).passed !== undefined && of(name).passed === of(name).source,
+    isAllSaved: () => Object.keys(unsaved).length === 0,
     keep(name, patch) {
       reread();
       all[name] = { ...of(name), ...patch };

@@ -8,6 +8,8 @@ import { storageKeep, storageRead } from "./storage.js";
 
 const PRACTICE_OPEN_KEY = "multipaxos-open-exercise";
 
+const PRACTICE_UNSAVED = "Your work is not saved: the browser’s storage is full or disabled. Copy your code before you leave this page.";
+
 const PRACTICE_STUB = "raise NotImplementedError"; // in a skeleton: where the reader types
 
 const PRACTICE_LINES_MAX = 6; // shown of what a solution prints
@@ -84,6 +86,7 @@ export function createPracticeView(element, store, actions) {
   const progress = createPracticeProgress(() => view.name && showWork());
   const choice = domNode("select", { "aria-label": "Exercise" });
   const said = domNode("div", { class: "practice-said", role: "status" });
+  const unsaved = domNode("p", { class: "practice-unsaved", role: "alert", "data-practice": "unsaved", text: PRACTICE_UNSAVED });
   const showRun = practiceRuns(store, actions);
   const exercise = () => view.exercises.find((one) => one.name === view.name);
   const check = async () => {
@@ -137,6 +140,7 @@ export function createPracticeView(element, store, actions) {
     const { source = exercise().skeleton } = progress.of(view.name);
     if (editor.value !== source) editor.value = source;
     undo.hidden = earlierSource() === undefined;
+    unsaved.hidden = progress.isAllSaved();
     const mark = ({ name }) => (progress.isSolved(name) ? "✓ " : "");
     choice.replaceChildren(...controlOptions(view.exercises.map((one, place) => [one.name, `${mark(one)}${place + 1}. ${one.title}`]), view.name));
   };
@@ -157,7 +161,7 @@ export function createPracticeView(element, store, actions) {
     view.exercises = await actions.api.ask("exercises");
     const names = view.exercises.map(({ name }) => name);
     const last = storageRead(PRACTICE_OPEN_KEY, { inTab: true });
-    element.append(domNode("div", { class: "practice-head bar" }, choice, button, again, undo), said, pane);
+    element.append(domNode("div", { class: "practice-head bar" }, choice, button, again, undo), unsaved, said, pane);
     open(names.includes(last) ? last : (names.find((name) => !progress.isSolved(name)) ?? names[0]));
   };
   store.watch(see, "panel");
