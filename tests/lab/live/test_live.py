@@ -213,6 +213,20 @@ def test_a_new_page_gets_the_newest_link_of_an_idle_cluster(
     assert 19 in [entry.get("instance") for entry in events]
 
 
+def test_a_new_page_gets_the_first_decision_of_a_link_that_another_server_learns_late(
+    harness: LiveHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The votes that the picture needs are near the first decision."""
+    monkeypatch.setattr("multipaxos.instruments.lab.live.cluster.TOLD_MAX", 10)
+    harness.write(decision(1.0, "A", 1, link_of("SET", "x")))
+    harness.write(*(event(2.0, kind="resumed") for _ in range(100)))
+    harness.write(decision(4.0, "B", 1, link_of("SET", "x")))
+
+    events = harness.live.events_since(0)["events"]
+
+    assert [entry["server"] for entry in events if "link" in entry] == ["A"]
+
+
 # -- cards -----------------------------------------------------------------------------------------
 
 

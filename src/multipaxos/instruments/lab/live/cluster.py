@@ -81,8 +81,9 @@ class LiveCluster:
         self._stream = stream
         self._processes = processes
         self._cards = {uid: Card() for uid in uids}
+        self._newest_link = 0
         self._newest_decision_index = 0
-        """The number of the last event in which a server learned a link."""
+        """The number of the first event in which a server learned the newest link."""
         self._lock = Lock()
 
     def events_since(self, number: int) -> Mapping[str, Any]:
@@ -149,7 +150,8 @@ class LiveCluster:
     def _poll(self) -> None:
         first_index = self._stream.total_count
         for index, event in enumerate(self._stream.poll(), start=first_index):
-            if event.kind in DECISION_KINDS:
+            if event.kind in DECISION_KINDS and event.fields["instance"] > self._newest_link:
+                self._newest_link = event.fields["instance"]
                 self._newest_decision_index = index
 
     def _update_cards(self) -> None:

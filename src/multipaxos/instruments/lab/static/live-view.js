@@ -36,11 +36,12 @@ export function createLiveView(element, store, actions) {
 /**
  * The view of a live cluster. `events` holds the newest events, and `next` is the number of the next one.
  * `followed` says up to which event the viewer has followed them, and `shown` is the run that it got for them.
+ * `firstActivity` is the newest event, apart from the background, at the time when following began.
  */
 class LivePanel {
   /** Fill *element* with what the cluster has *told* first. */
   constructor(element, store, actions, told) {
-    Object.assign(this, { element, store, actions, events: [], followed: null, shown: null, looks: 0, isAsking: false });
+    Object.assign(this, { element, store, actions, events: [], followed: null, shown: null, firstActivity: null, looks: 0, isAsking: false });
     const names = Object.keys(told.servers);
     const send = (request) => this.send(request);
     const follow = controlSwitch("follow", "Show the newest seconds in the viewer, as they come", () => (this.followed = null), { "data-live": "follow" });
@@ -135,8 +136,9 @@ class LivePanel {
     if (activity === undefined && this.followed !== null) return;
     const last = this.events.findLast(({ event }) => !activity || event.time <= activity.event.time + LIVE_SETTLE_SECONDS);
     if (last === undefined || last.number === this.followed) return;
-    // The first picture reaches back to the newest link, whatever has happened since.
-    const decision = this.followed === null ? this.events.findLast(({ event }) => LIVE_DECISIONS.has(event.kind)) : undefined;
+    // The picture reaches back to the newest link, whatever has happened since, until there is new activity.
+    if (this.followed === null) this.firstActivity = activity;
+    const decision = activity === this.firstActivity ? liveNewestDecision(this.events) : undefined;
     const run = await this.stretch(LIVE_FOLLOW_SECONDS, last, decision);
     if (!this.follows.checked) return;
     Object.assign(this, { followed: last.number, shown: run });
@@ -144,6 +146,13 @@ class LivePanel {
     if (known < 0) this.actions.openRun(run, LIVE_BRANCH, { beside: true });
     else this.actions.replaceRun(known, run);
   }
+}
+
+/** Return the first of *events* in which a server learns the newest link. Others may learn it long after the votes. */
+function liveNewestDecision(events) {
+  const decisions = events.filter(({ event }) => LIVE_DECISIONS.has(event.kind));
+  const newestLink = Math.max(...decisions.map(({ event }) => event.instance));
+  return decisions.find(({ event }) => event.instance === newestLink);
 }
 
 function livePropose(names, send) {
