@@ -110,7 +110,7 @@ class LivePanel {
     this.events = [...this.events, ...news].slice(-LIVE_EVENTS_MAX);
     Object.entries(servers).forEach(([name, state], place) => liveShowCard(this.cards[place], state, cards[name]));
     this.network.show(faults);
-    this.story.hidden = this.store.state.run?.payload.source === "live";
+    this.story.hidden = this.follows.checked || this.store.state.run?.payload.source === "live";
     this.noMaster.hidden = Object.values(cards).some((card) => card.is_master);
     this.list.add(news);
   }
