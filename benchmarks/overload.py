@@ -390,15 +390,12 @@ def measure_line(row: Row, sources: Sequence[Path], *, seconds: float, runs: int
     help="The folder src of another release, whose figures then follow in brackets.",
 )
 @click.option("--row", "row_number", type=int, hidden=True)
-@report.table_option
 def main(
     seconds: float,
     runs: int,
     only: tuple[str, ...],
     beside: Path | None,
     row_number: int | None,
-    *,
-    rewrites: bool,
 ) -> None:
     """Measure each row on new clusters."""
     if row_number is not None:
@@ -418,7 +415,7 @@ def main(
     if any("etcd" in row.kinds for row in rows):
         versions[Etcd.name] = Etcd.version()
     method = f"{report.describe_environment(versions)}\n{report.describe_runs(runs, seconds)}"
-    report.publish("overload", [*tables, method], rewrites=rewrites)
+    click.echo("\n\n".join([*tables, method]))
 
 
 if __name__ == "__main__":
