@@ -86,7 +86,7 @@ def test_the_search_ends_though_a_sole_master_needs_no_message_to_renew_its_leas
 @pytest.mark.parametrize(
     "bounds, states, transitions, depth",
     [
-        pytest.param({"reads": 1}, 7_711, 54_046, 13, id="while somebody reads"),
+        pytest.param({"reads": 1}, 12_874, 94_299, 13, id="while somebody reads"),
         pytest.param({"crashes": 1}, 48_152, 401_945, 16, id="with a crash in any step"),
     ],
 )

@@ -56,7 +56,7 @@ class ReadsWithoutSecondLook(BaseReplicatedValue):
     plan={"faults": "rough", "rate": 30.0, "without": ("brevity",)},
     bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1},
     unexplored=SPEED_STRATEGIES,
-    shortest={LINEARIZABLE: (6, 597)},
+    shortest={LINEARIZABLE: (6, 892)},
 )
 class ReadsPastTheLinkInFlight(BaseReplicatedValue):
     """
@@ -123,7 +123,7 @@ class ReadsFromAnybody(BaseReplicatedValue):
     plan={"focus": "applying", "founded": True, "seconds": 4.0, "rate": 30.0, "clients": 5},
     bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1, "slow": 1},
     unexplored=SPEED_STRATEGIES,
-    shortest={LINEARIZABLE: (7, 1_166)},
+    shortest={LINEARIZABLE: (7, 1_917)},
 )
 class ReadsBeforeApplying(BaseReplicatedValue):
     """
