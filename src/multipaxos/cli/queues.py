@@ -14,7 +14,6 @@ from multipaxos.client.transport.backend import run_blocking
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
 from multipaxos.recipes.queueing.inspection import QueueInspector, QueueStatus, find_queues
 from multipaxos.trace import printable
-from multipaxos.units import format_duration
 
 QUEUE_COLUMNS = ("key", "waiting", "delayed", "running", "failed", "oldest")
 ITEM_COLUMNS = ("number", "failed", "attempts", "item", "error")
@@ -115,7 +114,7 @@ def _problems(statuses: Sequence[QueueStatus]) -> Iterator[str]:
         if queue.failed:
             yield f"{queue.key!r} has failed items"
         if queue.is_stuck:
-            yield f"an item of {queue.key!r} has waited for {_format_oldest(queue)}"
+            yield f"an item of {queue.key!r} has waited for {queue.oldest_as_text}"
 
 
 def _format_queues(statuses: Sequence[QueueStatus], prefix: str) -> Iterator[str]:
@@ -129,7 +128,7 @@ def _format_queues(statuses: Sequence[QueueStatus], prefix: str) -> Iterator[str
             queue.delayed,
             queue.running,
             queue.failed,
-            _format_oldest(queue),
+            queue.oldest_as_text,
         )
         for queue in statuses
     ]
@@ -137,12 +136,6 @@ def _format_queues(statuses: Sequence[QueueStatus], prefix: str) -> Iterator[str
     for queue in statuses:
         if queue.failed_items:
             yield from _format_failed_items(queue)
-
-
-def _format_oldest(queue: QueueStatus) -> str:
-    if queue.oldest_seconds is None:
-        return "unknown" if queue.waiting else "-"
-    return format_duration(queue.oldest_seconds)
 
 
 def _format_failed_items(queue: QueueStatus) -> Iterator[str]:

@@ -18,7 +18,6 @@ from multipaxos.recipes.queueing.inspection import (
     find_queues,
 )
 from multipaxos.system.clock import wall_milliseconds
-from multipaxos.units import format_duration
 
 READ_SECONDS = 3.0
 FAILED_ITEMS_MAX = 20
@@ -46,7 +45,7 @@ def _queue_row(status: QueueStatus) -> dict[str, Any]:
     return {
         "status": status,
         "key": _displayable(status.key),
-        "oldest": _format_oldest(status),
+        "oldest": status.oldest_as_text,
         "alarms": [*_alarms(status)],
         "failed_items": [*map(_item_row, status.failed_items)],
         # A form's values are strings, because Django may put thousands separators into a number.
@@ -56,17 +55,11 @@ def _queue_row(status: QueueStatus) -> dict[str, Any]:
     }
 
 
-def _format_oldest(status: QueueStatus) -> str:
-    if status.oldest_seconds is None:
-        return "unknown" if status.waiting else "-"
-    return format_duration(status.oldest_seconds)
-
-
 def _alarms(status: QueueStatus) -> Iterator[str]:
     if status.failed:
         yield f"The queue {status.key!r} has failed items."
     if status.is_stuck:
-        yield f"An item of the queue {status.key!r} has waited for {_format_oldest(status)}."
+        yield f"An item of the queue {status.key!r} has waited for {status.oldest_as_text}."
 
 
 def _item_row(item: FailedItem) -> dict[str, Any]:

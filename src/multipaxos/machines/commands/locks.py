@@ -201,6 +201,8 @@ def _claim(
 
     This works even when the storage quota is used up. Otherwise workers could not free any space,
     because a worker must claim an item before it can remove it.
+
+    Only clients of 0.14.0 and earlier send this command. It stays because stored links contain it.
     """
     if keyspace.get(key) is not None or keyspace.get(item_key) is None:
         return False

@@ -14,6 +14,7 @@ from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
 from multipaxos.recipes.queueing.layout import RETRIED, QueueLayout, Record, parse_record
 from multipaxos.recipes.queueing.old_items import OldItems, find_old_queues
+from multipaxos.units import format_duration
 
 T = TypeVar("T")
 
@@ -55,6 +56,13 @@ class QueueStatus:
     def is_stuck(self) -> bool:
         """Whether a due item has waited too long."""
         return (self.oldest_seconds or 0) >= STUCK_SECONDS
+
+    @property
+    def oldest_as_text(self) -> str:
+        """How long the oldest waiting item has been due, for a table."""
+        if self.oldest_seconds is None:
+            return "unknown" if self.waiting else "-"
+        return format_duration(self.oldest_seconds)
 
 
 def find_queues(store: Store, prefix: str = "") -> list[str]:

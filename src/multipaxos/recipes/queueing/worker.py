@@ -1,8 +1,8 @@
 """
-The worker of ``Queue.start``. It claims items for its free slots, and runs a job for each.
+The worker of ``Queue.start``. It claims items, and runs their jobs in a pool of threads or tasks.
 
-While items are waiting, one write records the jobs that have ended, and claims an item for each
-free slot. So many slots need few more writes than one.
+Each thread or task is a *slot*. While items are waiting, a single write records all jobs that have
+ended, and claims an item for each free slot. So the jobs of a busy worker share their writes.
 """
 
 from collections import Counter
