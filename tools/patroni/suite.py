@@ -2,7 +2,8 @@
 Run Patroni's own behaviour suite on multipaxos, while our master is killed again and again.
 
 It needs a checkout of Patroni, PostgreSQL's programs on the PATH, a user other than root, and
-``pip install ".[patroni]" behave``. The checkout is copied, and stays as it is.
+``pip install ".[patroni]" behave``. The checkout is copied, and stays as it is. Set
+``BUILD_NUMBER=1`` for the longer time limits of Patroni's CI.
 """
 
 import argparse
