@@ -4,10 +4,11 @@ Tests the check whether concurrent writes have invalidated what a slow Lua scrip
 ``changed_keys`` compares two versions, and skips the subtrees that they share.
 """
 
+from importlib import import_module
+from importlib.util import find_spec
 from random import Random
 
 import pytest
-from immutables.map import Map as PureMap  # Without immutables, this is the stand-in too.
 
 from multipaxos.machines import trie_map
 from multipaxos.machines.changed_keys import changed_keys, unshared_items
@@ -18,7 +19,9 @@ from multipaxos.machines.keyspace.quota import measure_state
 from multipaxos.machines.maps import Map
 from multipaxos.machines.script_keyspace import ScriptKeyspace
 
-MAPS = {"chosen": Map, "pure": PureMap, "stand-in": trie_map.Map}
+MAPS = {"chosen": Map, "stand-in": trie_map.Map}
+if find_spec("immutables"):  # From Python 3.14 on, it is not installed.
+    MAPS["pure"] = import_module("immutables.map").Map
 
 
 @pytest.mark.slow
