@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 
 from channels.exceptions import ChannelFull
 from channels_redis.core import BoundedQueue, RedisChannelLayer
+from django.core.exceptions import ImproperlyConfigured
 from redis import RedisError
 from redis.asyncio import BlockingConnectionPool
 
@@ -70,6 +71,11 @@ class ChannelLayer(RedisChannelLayer):
     """For ``CHANNEL_LAYERS``. It joins the cluster when it first sends or receives."""
 
     def __init__(self, capacity: int = DEFAULT_CAPACITY, **config: Any) -> None:
+        if not hasattr(self, "require_valid_channel_name"):
+            raise ImproperlyConfigured(
+                f"{options.CHANNEL_LAYER} needs at least Channels 4.2.2: "
+                "run 'pip install --upgrade channels'"
+            )
         options.check_no_channel_hosts(config)
         super().__init__(capacity=capacity, **config)
         self._overflows = _Drops()

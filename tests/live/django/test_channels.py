@@ -94,6 +94,16 @@ def test_a_dropped_message_is_logged(project, steps, warning):
     assert f"the channel layer drops messages (1 since its last warning): {warning}" in printed
 
 
+def test_an_old_release_of_channels_is_refused(project):
+    run(project, """
+from channels.layers import BaseChannelLayer
+from django.core.exceptions import ImproperlyConfigured
+del BaseChannelLayer.require_valid_channel_name  # As in Channels 4.2.0.
+with raises(ImproperlyConfigured, "pip install --upgrade channels"):
+    ChannelLayer()
+""")  # fmt: skip
+
+
 def test_channels_redis_and_our_layer_hear_each_other_with_their_config(project):
     # The layer of 0.14.0 was channels-redis's own.
     run(project, """
