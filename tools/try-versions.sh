@@ -43,7 +43,7 @@ case $versions in
 esac
 if test "$versions" = oldest-django; then
     # The versions that docs/reference/django.md promises. The tests of other parts need newer ones.
-    install celery==5.5.0 redis==5.2.0 channels-redis==4.2.0 channels==4.2.0
+    install celery==5.5.0 redis==5.2.0 channels-redis==4.2.0 channels==4.2.2
 fi
 "$venv/bin/python" --version
 "$uv" pip list --quiet --python "$venv"

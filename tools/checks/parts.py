@@ -142,6 +142,8 @@ UNITS = Tests(("tests",), NOT_UNITS, unmarked=("slow", "release"), options=_in_w
 # Live tests often wait, so they get more workers than there are cores.
 LIVE = Tests(_paths("live"), (*SMOKE, *WINDOWS, *STORM_TESTS), options=_in_workers(3))
 DJANGO = Tests(_paths("live/django browser/test_django_admin.py"), options=_in_workers(3))
+DJANGO_WITHOUT_TASKS = replace(DJANGO, without=_paths("live/django/test_tasks.py"))
+"""For the oldest Django, which has no ``django.tasks``."""
 SMOKE_AND_DJANGO = replace(DJANGO, paths=(*SMOKE, *DJANGO.paths))
 # The demo takes minutes under Wine, and may need several attempts.
 UNDER_WINE = Tests(WINDOWS, options=("-o", "time_limit=1200", "-o", "faulthandler_timeout=1500"))
@@ -203,7 +205,7 @@ TIERS = {
         ),
         _on_python("newest", NEWEST_FOR_CI, "newest"),
         _with_versions("oldest", PYTHONS[0], "oldest", UNITS, Tests(SMOKE)),
-        _with_versions("oldest-django", PYTHONS[0], "oldest-django", DJANGO),
+        _with_versions("oldest-django", PYTHONS[0], "oldest-django", DJANGO_WITHOUT_TASKS),
         Part("wheels", (Tests(_paths("packaging"), DEPLOYMENT_FILES),)),
         Part("windows", (UNDER_WINE,), needs="hash wine && tools/wine.sh install", runs_alone=True),
         Part("surroundings", command="make surroundings", needs=NAMESPACES, runs_alone=True),
