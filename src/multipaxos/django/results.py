@@ -83,8 +83,9 @@ class Backend(RedisBackend):
         super().on_task_call(producer, task_id)
 
     @waits_in_tasks
-    def set(self, key: bytes, value: str | bytes, *arguments: Any, **options: Any) -> Any:
-        if len(value) > VALUE_LIMIT_DEFAULT:
+    def set(self, key: bytes, value: str | bytes | int, *arguments: Any, **options: Any) -> Any:
+        # Celery 5.5 also stores a chord's size with this method, as an integer.
+        if not isinstance(value, int) and len(value) > VALUE_LIMIT_DEFAULT:
             # After this error, Celery records the task as failed.
             raise EncodeError(
                 f"the result has {len(value):,} bytes, and the limit is "
