@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from itertools import cycle, pairwise
 
-from tools.containers.django_project import CURL, TAKEN_TASKS, DjangoProject
+from tools.containers.django_project import CURL, DjangoProject
 from tools.containers.failure import ScenarioError, wait_until
 
 MEMORY_BYTES = 2**30
@@ -64,11 +64,8 @@ def crawl(project: DjangoProject) -> None:
 
 
 def _check_tickets(project: DjangoProject, seats: Sequence[str]) -> None:
-    def unsent() -> int:
-        return len({*seats} - project.tickets())
-
-    wait_until(lambda: unsent() <= TAKEN_TASKS["celery"], "the tickets are sent")
-    print(f"  {len(seats)} logins and bookings; tickets that were not sent: {unsent()}")
+    wait_until(lambda: {*seats} <= project.tickets(), "all tickets are sent")
+    print(f"  {len(seats)} logins and bookings, each with its ticket")
 
 
 def _check_schedule(project: DjangoProject, *, since: float, victim: str) -> None:

@@ -45,8 +45,8 @@ def lose_majority(project: DjangoProject) -> None:
             page_seconds.append(_time_request(project, f"{site}/fragments", seat, status="500"))
             session_seconds.append(_time_request(project, f"{site}/user", seat, status="500"))
     verdict = "met" if max(page_seconds) <= PAGE_SECONDS_MAX else "SLOWER"
-    times = ", ".join(f"{seconds:.2f}" for seconds in page_seconds)
-    print(f"  pages with the cache failed after {times} s; {PAGE_SECONDS_MAX} s: {verdict}")
+    slowest = f"{max(page_seconds):.1f} s"
+    print(f"  pages with the cache failed within {slowest}; {PAGE_SECONDS_MAX} s: {verdict}")
     print(f"  pages with a session failed within {max(session_seconds):.1f} s", flush=True)
     time.sleep(max(0, ends_at - time.monotonic()))
 

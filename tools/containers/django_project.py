@@ -19,8 +19,8 @@ from typing_extensions import override
 CURL = "curl -fsS --fail-early -H 'Host: localhost'"
 WRITERS = 4
 """Each replica has a writer for the session, one for the dict, and one for each queue."""
-TAKEN_TASKS = {"celery": 2, "rq": 1}
-"""How many tasks a replica's worker can have taken. Celery fetches one task ahead."""
+LOST_TASKS_PER_KILL = {"celery": 0, "rq": 1}
+"""The app's broker returns a dead worker's tasks to the queue. RQ loses the job it has taken."""
 
 
 class DjangoProject(Compose):
@@ -62,11 +62,11 @@ class DjangoProject(Compose):
             queues = [task.partition("/")[0] for task in sent]
             return all(
                 queues.count(queue) <= self._kills * tasks_per_kill
-                for queue, tasks_per_kill in TAKEN_TASKS.items()
+                for queue, tasks_per_kill in LOST_TASKS_PER_KILL.items()
             )
 
         try:
-            wait_until(have_run, "each acknowledged task has run, unless a killed worker had it")
+            wait_until(have_run, "each acknowledged task has run, unless a killed RQ had it")
         except ScenarioError as error:
             missing = "\n".join(map(self._describe_task, sorted(sent)))
             raise ScenarioError(f"{error}. These tasks have not run:\n{missing}") from error
