@@ -68,6 +68,8 @@ class Channel(redis.Channel):
     def hold_tasks(self, worker: Any) -> None:
         """Become the channel from which Celery's *worker* takes its tasks."""
         seconds = self.connection.client.transport_options.get("visibility_timeout")
+        # kombu would take a BLMOVE for its own latest BRPOP, and drop the connection as overdue.
+        self._brpop_sent_at = None
         self._worker = worker
         self._plain_client = self._connect()
         self.holder = Holder(self._connect, self.global_keyprefix, seconds or SILENCE_SECONDS)

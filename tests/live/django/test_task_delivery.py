@@ -237,6 +237,18 @@ with raises(Exception, "quota"):
     assert sorted(project.runs()) == sorted(["first", "first", *(f"task{n}" for n in range(20))])
 
 
+def test_an_idle_worker_keeps_its_connection(project):
+    # Unlike the other tests' workers, this one mingles, for which kombu sends its own BRPOP.
+    project.set_options(health_check_interval=0.5)
+    worker = project.start("celery --app hall.tasks worker --loglevel INFO", peers=project.peers)
+    worker.wait_for("ready")
+
+    project.send('late.apply_async(["after several checks"], countdown=5)')
+
+    worker.wait_for("succeeded")
+    assert "BRPOP got no reply" not in worker.printed
+
+
 def test_a_task_in_kombus_own_records_returns_only_after_kombus_timeout(project):
     """A worker of release 0.14.0 keeps such records."""
     project.send("""
