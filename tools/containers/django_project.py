@@ -32,7 +32,7 @@ class DjangoProject(Compose):
         super().__init__(sandbox)
         self._kills = 0
         self._lost: set[str] = set()
-        """The tasks that were lost because their workers were killed."""
+        """The jobs of RQ that were lost because their workers were killed."""
         self._seats: list[str] = []
         """The seat of each visitor. It also names the file with the visitor's cookies."""
 
@@ -66,7 +66,7 @@ class DjangoProject(Compose):
             )
 
         try:
-            wait_until(have_run, "each acknowledged task has run, unless a killed RQ had it")
+            wait_until(have_run, "each acknowledged task has run, unless an RQ worker died")
         except ScenarioError as error:
             missing = "\n".join(map(self._describe_task, sorted(sent)))
             raise ScenarioError(f"{error}. These tasks have not run:\n{missing}") from error

@@ -68,7 +68,7 @@ class Channel(redis.Channel):
     def hold_tasks(self, worker: Any) -> None:
         """Become the channel from which Celery's *worker* takes its tasks."""
         seconds = self.connection.client.transport_options.get("visibility_timeout")
-        # kombu would take a BLMOVE for its own latest BRPOP, and drop the connection as overdue.
+        # Otherwise kombu mistakes our BLMOVE for an overdue BRPOP, and drops the connection.
         self._brpop_sent_at = None
         self._worker = worker
         self._plain_client = self._connect()
