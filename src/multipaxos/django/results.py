@@ -10,6 +10,7 @@ from kombu.exceptions import EncodeError
 from redis.exceptions import OutOfMemoryError
 
 from multipaxos.django.celery_connection import Connection, OutageError, fail_if_out, waits_in_tasks
+from multipaxos.machines.collections.data_types import ELEMENT_BYTES_MAX
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.system.clock import boot_seconds
 
@@ -85,10 +86,24 @@ class Backend(RedisBackend):
     @waits_in_tasks
     def set(self, key: bytes, value: str | bytes | int, *arguments: Any, **options: Any) -> Any:
         # Celery 5.5 also stores a chord's size with this method, as an integer.
-        if not isinstance(value, int) and len(value) > VALUE_LIMIT_DEFAULT:
-            # After this error, Celery records the task as failed.
-            raise EncodeError(
-                f"the result has {len(value):,} bytes, and the limit is "
-                f"{VALUE_LIMIT_DEFAULT // 2**20} MiB: store it elsewhere, and return its name"
-            )
+        if not isinstance(value, int):
+            _check_size(value, VALUE_LIMIT_DEFAULT, "the limit")
         return super().set(key, value, *arguments, **options)
+
+    def mark_as_done(
+        self, task_id: str, result: Any, request: Any = None, *arguments: Any, **options: Any
+    ) -> None:
+        if request and request.chord and self._chord_zset:
+            # Celery adds this element to a sorted set, but only after the task has succeeded.
+            element = self.encode([1, task_id, states.SUCCESS, result])
+            _check_size(element, ELEMENT_BYTES_MAX, "the limit in a chord")
+        super().mark_as_done(task_id, result, request, *arguments, **options)
+
+
+def _check_size(encoded: str | bytes, bytes_max: int, limit_name: str) -> None:
+    """Raise the error after which Celery records the task as failed, if *encoded* is too long."""
+    if len(encoded) > bytes_max:
+        raise EncodeError(
+            f"the result has {len(encoded):,} bytes, and {limit_name} is "
+            f"{bytes_max // 2**20} MiB: store it elsewhere, and return its name"
+        )

@@ -143,6 +143,23 @@ assert app.AsyncResult("quiet").get(timeout=100) == 7
 """)
 
 
+def test_a_large_result_fails_its_chord_and_names_the_limit(project):
+    project.configure(SETTINGS)
+    project.append("hall/tasks.py", "@app.task\ndef export(size):\n    return 'x' * size")
+    project.append("hall/tasks.py", "@app.task\ndef measure(parts):\n    return len(parts[0])")
+    project.start("celery --app hall.tasks worker --concurrency 1", peers=project.peers)
+
+    project.run_script("""
+from celery import chord
+from hall.tasks import export, measure
+def run(size):
+    return chord([export.s(size), export.s(1)], measure.s())().get(timeout=100)
+assert run(2**22 - 100) == 2**22 - 100
+with raises(Exception, "the limit in a chord is 4 MiB"):
+    run(2**22 - 10)
+""")
+
+
 def test_a_variable_that_names_other_results_is_refused_and_flower_gets_a_url(project):
     project.configure(SETTINGS)
     project.run_script("""
