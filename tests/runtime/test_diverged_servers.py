@@ -10,7 +10,7 @@ from harness.virtual.cluster import Cluster
 from multipaxos.runtime.ports import StorageError
 
 
-def lose_a_write(directory: Path, *, is_a_running: bool = False) -> Cluster:
+def lose_a_write(directory: Path, *, is_a_running: bool = False, lost_writes: int = 1) -> Cluster:
     """Let A and B acknowledge a write, and then B and C go on from an old copy of B's disk."""
     cluster = Cluster(directory)
     cluster.allows_server_halts = True
@@ -20,7 +20,8 @@ def lose_a_write(directory: Path, *, is_a_running: bool = False) -> Cluster:
     shutil.copy(directory / "B.state", directory / "snapshot")
     cluster.start("B")
     cluster.run_until_serving()
-    cluster.ask("SET order paid")
+    for _ in range(lost_writes):
+        cluster.ask("SET order paid")
     cluster.run(1)
     cluster.cut_off = {"A"}
     cluster.stop("B" if is_a_running else "AB")
@@ -79,6 +80,24 @@ def test_one_peer_with_the_digest_keeps_a_snapshot_out(tmp_path: Path, restarted
     bring_a_back(cluster)
 
     assert [*cluster.halted] == ["A"]
+    assert stored_order(cluster) == "paid"
+
+
+@pytest.mark.parametrize("absent", ["", "B", "C"])
+def test_a_server_that_is_ahead_with_the_last_copy_halts_no_other(
+    tmp_path: Path, absent: str
+) -> None:
+    cluster = lose_a_write(tmp_path, is_a_running=True, lost_writes=100)
+
+    cluster.cut_off = set(absent)
+    cluster.run(10)
+    bring_a_back(cluster)
+
+    assert [*cluster.halted] == ["A"]
+    for uid in "BC":
+        read = cluster.servers[uid].read_stale(("GET", "order"))
+        assert read is not None
+        assert read.result == "cancelled"
     assert stored_order(cluster) == "paid"
 
 

@@ -161,6 +161,20 @@ def test_one_contradiction_halts_unless_another_peer_confirms(is_confirmed: bool
     assert (outbox.halt is None, server.replica.instance) == (is_confirmed, 1 + is_confirmed)
 
 
+def test_a_server_that_one_peer_contradicts_neither_halts_nor_takes_its_offers() -> None:
+    server = server_with_held_links()
+    offer = Decided(links=(DecidedLink(1, link_with_updates(write_update("x"))),))
+    server.receive(Sync(votes_from=0, digest=(1, 7)), sender="B", instance=2)
+
+    assert server.timeout(OFFER_HELD).halt is None
+    server.receive(offer, sender="B", instance=2)
+    server.receive(Sync(votes_from=0, digest=(1, 5)), sender="C", instance=2)
+    assert server.replica.instance == 1
+
+    server.receive(offer, sender="C", instance=2)
+    assert server.replica.instance == 2
+
+
 def test_a_confirmation_without_an_offer_changes_nothing() -> None:
     server = started_server()
     instance, digest = link_and_digest(server)

@@ -334,7 +334,11 @@ class ChainPosition:
         elif isinstance(message, Message):
             self._messages_to_self.append((self.instance, message))
         else:
-            self._messages_to_self.append((self.instance, self.envelope_to(receiver, message)))
+            self.receive_after_event(self.envelope_to(receiver, message))
+
+    def receive_after_event(self, envelope: Envelope) -> None:
+        """Receive *envelope* at the end of this event, when no method is half done."""
+        self._messages_to_self.append((self.instance, envelope))
 
     def envelope_to(self, receiver: PeerID, message: Message | ChainMessage) -> Envelope:
         """Return *message* in an envelope that carries this server's position."""

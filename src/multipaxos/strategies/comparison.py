@@ -32,9 +32,12 @@ class Comparison(BaseReplicatedValue):
 
     A server that was away may hold the last copy of a write, which a catch-up would overwrite. So
     after a start, or a period without links, it holds the first *offer* of links or of a snapshot,
-    and sends its digest. It takes the offer as soon as a peer confirms that digest, and otherwise
-    after *catch_up_seconds*, because the peers may no longer have the digest of that link. But if
-    any peer has contradicted it by then, it halts without waiting for a quorum.
+    and sends its digest. It takes the offer as soon as a peer that is ahead confirms that digest.
+    Otherwise it takes it after *catch_up_seconds*, because the peers may no longer have the digest
+    of that link.
+
+    If a peer that is ahead has contradicted it by then, it keeps its state. It halts if a quorum is
+    ahead of it, which can be true of a minority only. It takes no offer from a peer that disagrees.
     """
 
     # Not part of textbook ("plain") multi-Paxos; the model checker explores it only on request.
@@ -56,6 +59,8 @@ class Comparison(BaseReplicatedValue):
         self._compared_link = -1
         """The link at which this server has last held an offer."""
         self._held_offer: Envelope | None = None
+        self._peers_ahead: set[PeerID] = set()
+        """The peers that have reported a later link while the last offer was held."""
 
     @override
     def joined(self) -> None:
@@ -156,17 +161,24 @@ class Comparison(BaseReplicatedValue):
         # The messages for newcomers are a snapshot and its chunks.
         is_offer = isinstance(message, Decided) or getattr(message, "is_for_newcomers", False)
         has_data = self.snapshot.digest != 0
-        if not (is_offer and has_data and envelope.instance > self.instance):
+        is_ahead = envelope.instance > self.instance
+        if is_ahead and self._held_offer is not None:
+            self._peers_ahead.add(envelope.sender)
+        if not (is_offer and has_data and is_ahead):
             super().receive_of_chain(envelope, message)
         elif self._held_offer is not None or self.why_diverged:
             return
         elif self._compared_link < self._idle_link == self.instance:
-            self._compared_link = self.instance
-            self._held_offer = envelope
-            self._broadcast_digest(self.instance)
-            self.set_timer(OFFER_HELD, self.settings.catch_up_seconds)
-        else:
+            self._hold(envelope)
+        elif envelope.sender not in self.mismatches:
             super().receive_of_chain(envelope, message)
+
+    def _hold(self, offer: Envelope) -> None:
+        self._compared_link = self.instance
+        self._held_offer = offer
+        self._peers_ahead = {offer.sender}
+        self._broadcast_digest(self.instance)
+        self.set_timer(OFFER_HELD, self.settings.catch_up_seconds)
 
     @override
     def ask_for_help(self, uid: PeerID) -> None:
@@ -175,18 +187,22 @@ class Comparison(BaseReplicatedValue):
             super().ask_for_help(uid)
 
     def timeout_offer_held(self) -> None:
-        """Take the offer without a confirmation, unless a peer has contradicted this state."""
-        others = [uid for uid, (link, _) in self.mismatches.items() if link == self.instance]
-        if others:
-            self._halt_as_diverged(self.instance, sorted(others))
-        else:
+        """Take the offer without a confirmation, unless a peer that is ahead disagrees."""
+        opponents = self._peers_ahead.intersection(self.mismatches)
+        if not opponents or self.instance > self._compared_link:
             self._take_held_offer()
+        elif self.quorums.can_decide(self._peers_ahead):
+            self._halt_as_diverged(self.instance, sorted(opponents))
+        else:
+            # Either side may be the one that is wrong. Hold the next offer too.
+            self._held_offer = None
+            self._compared_link = -1
 
     def _take_held_offer(self) -> None:
         offer, self._held_offer = self._held_offer, None
         if offer is not None:
             self.cancel_timer(OFFER_HELD)
-            self.receive(offer)
+            self.receive_after_event(offer)
 
 
 def why_diverged(server: BaseReplicatedValue) -> str:
