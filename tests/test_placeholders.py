@@ -27,6 +27,13 @@ ALPHABETS = {
         "$SHOP_SECRET",
         "$shop_secret",
         "$PASSWORD",
+        "$SHOPSECRET",
+        "$ShopClusterSecret2",
+        "${SHOP_SECRET}-production",
+        "shop-${CLUSTER_SECRET}",
+        "shop-{{ cluster_secret }}",
+        "/Run/Secrets/ShopSecret",
+        "/var/k8s/shop/secret",
         "$env:ShopSecret",
         "$${SHOP_SECRET}",
         "${{ secrets.SHOP }}",
@@ -69,12 +76,22 @@ def test_the_path_of_any_existing_file_is_recognized(tmp_path: Path) -> None:
     "text",
     [
         "$ecret",
+        "Pa$$word",
+        "correct-horse-battery-staple-or-so",
         "CORRECT_HORSE_BATTERY_STAPLE_OR_SO",
         "{0f8fad5b-d9cb-469f-a165-70867728950e}",
-        "/" + "A" * 5000,
+        "/" + "aA" * 2500,
         "/a\0b",
     ],
-    ids=["password", "words", "uuid", "too long for a path", "invalid as a path"],
+    ids=[
+        "password",
+        "signs",
+        "phrase",
+        "words",
+        "uuid",
+        "too long for a path",
+        "invalid as a path",
+    ],
 )
 def test_a_secret_that_resembles_a_placeholder_is_accepted(text: str) -> None:
     assert not is_placeholder(text)

@@ -267,7 +267,7 @@ def test_transport_is_not_written_to_the_configuration(
         (PLACEHOLDER, f"{NEW_SECRET}}}"),
         (SECRET_PATH, NEW_SECRET),
         ("op://production/shop/cluster-secret", NEW_SECRET),
-        (f"{PLACEHOLDER}x",),
+        (f"{PLACEHOLDER}9f3c1a7e5b2d4f60",),
     ],
 )
 def test_a_placeholder_is_accepted_beside_a_secret_or_as_part_of_one(
