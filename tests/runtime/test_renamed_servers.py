@@ -1,4 +1,4 @@
-"""A server founds no empty cluster beside the state of a server that is not configured."""
+"""A server founds no empty cluster beside data that none of its peers uses."""
 
 import shutil
 from dataclasses import replace
@@ -71,6 +71,32 @@ def test_renamed_servers_stop_instead_of_founding_and_again_after_a_restart(tmp_
 
         assert "A.state is the state of A" in " ".join(cluster.halted.values())
         assert not any(server.replica.chain_id for server in cluster.servers.values())
+
+
+def test_servers_that_have_swapped_their_names_found_nothing(tmp_path: Path) -> None:
+    """Each server has its own directory, with the state of another server of the configuration."""
+    run_and_stop("ABC", tmp_path / "old", "INCR invoice")
+    cluster = cluster_of("ABC", tmp_path)
+    cluster.allows_server_halts = True
+    for uid, old_name in zip("ABC", "BCA", strict=True):
+        cluster.directory = tmp_path / uid
+        cluster.directory.mkdir(mode=0o700)
+        shutil.copy(tmp_path / f"old/{old_name}.state", cluster.directory)
+        cluster.start(uid)
+
+    cluster.run(30)
+
+    assert "B.state is the state of B" in cluster.halted["A"]
+    assert not any(server.replica.chain_id for server in cluster.servers.values())
+
+
+def test_a_state_without_a_chain_does_not_count(tmp_path: Path) -> None:
+    with cluster_of("ABC", tmp_path) as cluster:
+        cluster.start("A")
+        cluster.run(1)
+    assert (tmp_path / "A.state").exists()
+
+    assert run_and_stop("X", tmp_path, "INCR invoice") == 1
 
 
 def test_a_server_does_not_vote_for_the_empty_cluster_that_others_found(tmp_path: Path) -> None:

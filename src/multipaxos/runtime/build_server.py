@@ -110,13 +110,13 @@ def _forbid_founding_beside_other_state(
 
     It may still join a chain, as a server does that replaces another on the same host.
     """
-    state = find_other_state(options.directory, options.config.servers)
+    state = find_other_state(options.directory, options.uid)
     if state is None:
         return
     replica.founding_veto = (
-        f"{options.uid} would found an empty cluster, but {state} is the state of {state.stem}, "
-        "which is not in the configuration. If you have renamed that server, give it its old name "
-        "back. To begin without its data, move that file away, or name another directory with "
+        f"{options.uid} would found an empty cluster, but {state} is the state of {state.stem}. If "
+        "you have renamed that server, give it its old name back. To begin without its data, move "
+        "that file away, or name another directory with "
         f"{directory_setting(options.config.cluster)}"
     )
     if len(options.config.servers) == 1:  # No peer can have a chain.

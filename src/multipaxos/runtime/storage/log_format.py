@@ -259,6 +259,13 @@ def read_header(records: Iterator[Record], path: Path) -> LogHeader:
     return decode_header(payload, LogHeader, path)
 
 
+def has_links(records: Iterator[Record], path: Path) -> bool:
+    """Return whether the state that *records* describe knows any link. It replays nothing."""
+    if read_header(records, path).link > 0:
+        return True
+    return any(decode(payload, _save_decoder).decided for kind, payload in records if kind == SAVE)
+
+
 def read_log(
     records: Iterator[Record], path: Path, machine: StateMachine, history: RecentLinks
 ) -> StateFileContents:
