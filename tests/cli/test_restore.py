@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
+from harness.virtual.cluster import Cluster
 from msgspec import structs
 from tests.runtime.test_backup_file import SMALL_STATE, make_backup
 
@@ -123,6 +124,27 @@ def test_a_server_that_has_a_state_keeps_it(config: Path, tmp_path: Path) -> Non
     assert refused.exit_code == 2
     assert "Server B already has a state" in refused.output
     assert not (tmp_path / "state" / "B.backup").exists()
+
+
+def test_servers_that_have_waited_for_a_new_cluster_take_a_backup(
+    config: Path, tmp_path: Path
+) -> None:
+    """Their error advises a restore, and by then each has saved a state without a chain."""
+    (backup := tmp_path / "monday").write_bytes(make_backup(SMALL_STATE))
+    options = {"state": "dictionary", "why_not_to_found": lambda: "not asked"}
+    with Cluster(tmp_path / "state", starts=False, options=options) as cluster:
+        cluster.start("ABC")
+        cluster.run(5)
+        assert "Stop it first" in restore(config, backup, "B").output
+        cluster.stop("B")
+
+        assert restore(config, backup, "B").exit_code == 0
+        cluster.start("B")
+        cluster.run_until_serving()
+
+        assert cluster.ask("DBSIZE") > 0
+        cluster.stop("ABC")
+    assert "already has a state" in restore(config, backup, "B").output
 
 
 def test_the_latest_restore_decides_between_copy_and_replacement(

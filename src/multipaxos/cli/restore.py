@@ -51,6 +51,7 @@ from multipaxos.runtime.storage.backup_file import (
 )
 from multipaxos.runtime.storage.base import STATE_FILE_SUFFIXES
 from multipaxos.runtime.storage.file_system import REAL_FILES
+from multipaxos.runtime.storage.other_states import is_empty
 from multipaxos.system.calls import needed_call
 from multipaxos.system.clock import wall_microseconds
 
@@ -123,6 +124,7 @@ def restore(
     require_server(config, uid)
     directory = state_directory(config, directory)
     _refuse_if_there_is_data(config, directory, uid)
+    _refuse_if_running(directory, uid)
     try:
         # Root may restore for the directory's owner, whose server checks it when it starts.
         if os.geteuid() != 0 or not directory.is_dir() or directory.stat().st_uid == 0:
@@ -260,7 +262,7 @@ def _copy(path: Path, file: IO[bytes]) -> None:
 def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
     for suffix in STATE_FILE_SUFFIXES:
         state = directory / f"{uid}{suffix}"
-        if os.path.lexists(state):
+        if os.path.lexists(state) and not is_empty(state):
             raise BadInputError(
                 f"Server {uid} already has a state, in {state}. A backup only begins a new "
                 f"cluster: use another directory, with {directory_setting(config.cluster)}, or "
@@ -289,3 +291,17 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
                 "alone, start it without state: it learns from the others. For a drill, use a "
                 "configuration that lists only the drill's servers."
             )
+
+
+def _refuse_if_running(directory: Path, uid: str) -> None:
+    lock_path = directory / f"{uid}.lock"
+    if not os.path.lexists(lock_path):
+        return
+    try:
+        REAL_FILES.lock(lock_path).close()
+    except BlockingIOError:
+        raise BadInputError(
+            f"Server {uid} is running, and reads a backup only when it starts. Stop it first."
+        ) from None
+    except OSError as error:
+        raise BadInputError(f"{directory} cannot be used: {error}.") from error
