@@ -278,6 +278,9 @@ def up(names, log, **variables):
 
 def destroy(names):
     for it in names:
+        # A replica counts through the other servers before its own has started.
+        while not glob.glob(f"{it}/?-*.state"):
+            time.sleep(0.1)
         voters[it].kill()
         voters[it].wait()
         os.kill(int(open(*glob.glob(f"{it}/?-*.lock")).read().split()[0]), signal.SIGKILL)

@@ -129,15 +129,14 @@ def serve():
     threading.main_thread().join()
     if threading.current_thread().name.startswith("ThreadPool"):
         wait_until(lambda: sys.modules["concurrent.futures.thread"]._shutdown)
-    print("serves")
-    threading.Event().wait()
+    # Python misses a signal that comes just before the main thread blocks, until the next one.
+    while True:
+        os.kill(os.getpid(), signal.SIGTERM)
+        time.sleep(0.1)
 
 {statement}
 """
     process = start(machine, program)
-    process.wait_for("serves")
-
-    process.process.terminate()
 
     assert process.process.wait(WAIT_SECONDS_MAX) == -signal.SIGTERM
 
