@@ -77,7 +77,7 @@ attacks: test-venv  ## explore exhaustively, test the random simulator, and find
 
 # Otherwise the parts that start together would each compile the project, Twisted and pytest.
 bytecode: test-venv
-	@$(BIN)/pytest --collect-only --quiet tests/live/test_redis.py tests/simulation/test_plan.py >/dev/null || :
+	@$(BIN)/pytest --collect-only --quiet tests/live/redis/test_redis.py tests/simulation/test_plan.py >/dev/null || :
 
 format: test-venv  ### format the code and apply the linter's fixes
 	$(BIN)/ruff check --fix-only --quiet .

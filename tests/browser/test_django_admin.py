@@ -11,7 +11,7 @@ from harness.browser.launchers import running_browser
 from selenium.webdriver.common.by import By
 from tests.live.django.project import DjangoProject
 from tests.live.join_harness import SECRET, http_post, machine, poll_until
-from tests.live.test_join import COUNT_STARTS_PROGRAM
+from tests.live.joining.test_join import COUNT_STARTS_PROGRAM
 
 __all__ = ["machine"]
 

@@ -228,7 +228,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "python": check_python,
     "text output": check_python,
     "python file": check_live_python,
-    "python join": check_live_python,  # Calls multipaxos.join; tests/live/test_join.py runs it.
+    "python join": check_live_python,  # Calls multipaxos.join; tests/live/joining runs it.
     "python settings": check_live_python,  # Optional; tests/live/django uses them.
     "python live": check_live_python,
     "text output live": check_python,
@@ -258,7 +258,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "console": check_serverless_console,
     "console live": check_live_console,
     "console course": check_serverless_console,  # From our Paxos course; tests/attack runs it.
-    "console join": checked_by_another_test,  # tests/live/test_join_guide.py runs it.
+    "console join": checked_by_another_test,  # tests/live/joining/test_join_guide.py runs it.
     "console compose": check_procedure,
     "console kubernetes": check_procedure,
     "console systemd": check_procedure,

@@ -3,7 +3,7 @@ Hand-written runs of the example in a simulated cluster. test_protocol.py runs e
 
 "Defect N" is a bug of the original implementation that this project derives from: see
 tests/defects. Defects 7 to 9, 11, 12, 21 and 22 concern the network layer, and are in
-tests/live/test_example.py. Defect 23 lists the example's limits.
+tests/live/manual/test_example.py. Defect 23 lists the example's limits.
 """
 
 from collections.abc import Callable

@@ -4,7 +4,7 @@ from contextlib import suppress
 from subprocess import TimeoutExpired
 
 from tests.live.join_harness import WAIT_SECONDS_MAX, Program
-from tests.live.test_join_guide import GuideProject
+from tests.live.joining.test_join_guide import GuideProject
 
 PREAMBLE = f"""
 import asyncio, contextlib, glob, logging, os, signal, time, unittest

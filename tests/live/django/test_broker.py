@@ -3,7 +3,7 @@
 import pytest
 from tests.docs.documents import blocks_in
 from tests.live.join_harness import SECRET
-from tests.live.test_join_guide import DJANGO_GUIDE
+from tests.live.joining.test_join_guide import DJANGO_GUIDE
 
 pytestmark = pytest.mark.live
 

@@ -7,7 +7,7 @@ import django
 import pytest
 from tests.live.django.project import DjangoProject
 from tests.live.join_harness import poll_until
-from tests.live.test_join_guide import check_django_project
+from tests.live.joining.test_join_guide import check_django_project
 
 pytestmark = [
     pytest.mark.live,

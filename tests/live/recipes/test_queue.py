@@ -1,0 +1,147 @@
+"""The queue on real servers: beside the last release, under asyncio, and embedded."""
+
+import asyncio
+import subprocess
+import sys
+import threading
+from queue import SimpleQueue
+
+import pytest
+from harness.live.cluster import WAIT_SECONDS_MAX
+from tests.live.embedding.test_embedded_settings import make_server
+from tests.live.embedding.test_embedding import make_config
+from tests.live.join_harness import poll_until
+from tests.live.recipes.test_recipes import LONG_LEASE_SECONDS, cluster, store
+from tests.live.releases.test_upgrade import RELEASE_0_14_COMMIT, source_at_commit
+
+from multipaxos import connect_async
+from multipaxos.recipes import AsyncQueue, Queue
+
+__all__ = ["cluster", "store"]
+
+pytestmark = pytest.mark.live
+
+OLD_PROGRAM = """
+import sys
+sys.path.insert(0, sys.argv[1])
+from multipaxos import connect
+from multipaxos.recipes import Queue
+queue = Queue(connect(sys.argv[2], timeout_seconds=60), key="old", lease_seconds=3600)
+assert not hasattr(queue, "start")
+for text in ("held", "returned", "stored"):
+    queue.put(text)
+held, returned = queue.take(), queue.take()
+print("has stored", flush=True)
+input()
+queue.put("during the deployment")
+assert queue.done(held)
+assert queue.give_back(returned)
+"""
+
+
+def test_each_item_of_release_0_14_is_done_once(cluster, store):
+    source = str(source_at_commit(RELEASE_0_14_COMMIT))
+    command = [sys.executable, "-c", OLD_PROGRAM, source, cluster.addresses]
+    queue = Queue(store, key="old", lease_seconds=LONG_LEASE_SECONDS)
+    texts = SimpleQueue()
+
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as old:
+        assert old.stdout.readline() == b"has stored\n"
+        queue.start(lambda item: texts.put(item.text))
+        assert texts.get(timeout=WAIT_SECONDS_MAX) == "stored"
+        old.communicate(b"\n")
+    poll_until(lambda: not store.keys("old[/#]*"))
+    queue.stop()
+
+    later = {texts.get_nowait() for _ in range(2)}
+    assert (old.returncode, later, texts.empty()) == (
+        0,
+        {"returned", "during the deployment"},
+        True,
+    )
+
+
+@pytest.mark.parametrize("text", ["\udcff\x00é\r\n", 3_000_000 * "x"], ids=["binary", "long"])
+def test_an_item_stays_whole_through_a_delay_and_a_retry(store, text):
+    queue = Queue(
+        store, key=f"whole {len(text)}", retry_seconds=0, lease_seconds=LONG_LEASE_SECONDS
+    )
+    are_whole = []
+
+    def job(item):
+        are_whole.append(item.text == text)
+        assert item.attempt == 2
+
+    for delay_seconds in (0, 0, 0.01):
+        queue.put(text, delay_seconds=delay_seconds)
+    queue.start(job, concurrency=4)
+    poll_until(lambda: not len(queue))
+    queue.stop()
+
+    assert are_whole == 6 * [True]
+
+
+FORKING_PROGRAM = """
+import os, queue, sys
+from multipaxos import connect
+from multipaxos.recipes import Queue
+jobs = Queue(connect(sys.argv[1], timeout_seconds=60), key="forking", lease_seconds=3600)
+statuses = queue.SimpleQueue()
+
+def job(item):
+    if pid := os.fork():
+        statuses.put(os.waitpid(pid, 0)[1])
+    elif item.text == "exit":
+        sys.exit(0)
+
+for text in ("exit", "return"):
+    jobs.put(text)
+jobs.start(job)
+print(statuses.get(), statuses.get())
+jobs.stop()
+print(len(jobs))
+"""
+
+
+def test_a_child_that_a_job_has_forked_ends_with_the_job(cluster):
+    command = [sys.executable, "-W", "ignore", "-c", FORKING_PROGRAM, cluster.addresses]
+
+    output = subprocess.check_output(command, stderr=subprocess.STDOUT, timeout=WAIT_SECONDS_MAX)
+
+    assert output.split() == [b"0", b"0", b"0"]
+
+
+def test_under_asyncio_coroutines_run_as_tasks_and_plain_functions_in_threads(cluster):
+    async def main():
+        async with connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+            queue = AsyncQueue(store, key="async", type=int, lease_seconds=LONG_LEASE_SECONDS)
+            all_run = asyncio.Barrier(4)
+            queue.start(lambda _: all_run.wait(), concurrency=3)
+            await asyncio.gather(*map(queue.put, range(3)))
+            await all_run.wait()
+            await queue.stop()
+
+            threads = SimpleQueue()
+            queue.start(lambda _: threads.put(threading.current_thread()))
+            await queue.put(3)
+            assert await asyncio.to_thread(threads.get) is not threading.current_thread()
+            await queue.stop()
+            assert await queue.length() == 0
+
+    asyncio.run(main())
+
+
+def test_an_embedded_store_runs_jobs(tmp_path):
+    values = SimpleQueue()
+    with make_server(tmp_path, "A", make_config("A")) as store:
+        store.wait_until_ready(timeout_seconds=WAIT_SECONDS_MAX)
+        queue = Queue(store, key="embedded", type=int, lease_seconds=LONG_LEASE_SECONDS)
+        queue.start(lambda item: values.put(item.value))
+
+        store.atomic(queue.put)(1)
+        assert values.get(timeout=WAIT_SECONDS_MAX) == 1
+        queue.put(2, delay_seconds=0.01)
+        assert values.get(timeout=WAIT_SECONDS_MAX) == 2
+        queue.stop()
+
+        assert len(queue) == 0
