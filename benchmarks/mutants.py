@@ -114,7 +114,7 @@ TARGETS = {
         ),
         needs_redis_clients=True,
     ),
-    "atomic": Target(mutated=("client/atomic/*.py",), tests=("tests/atomic",)),
+    "atomic": Target(mutated=("objects/atomic/*.py",), tests=("tests/atomic",)),
     "term": Target(mutated=("valkey/term.py",), tests=("tests/valkey",)),
 }
 

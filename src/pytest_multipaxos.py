@@ -26,8 +26,8 @@ import pytest
 
 if TYPE_CHECKING:
     from multipaxos import Store  # The client class.
-    from multipaxos.joining.isolated_cluster import IsolatedTestCluster
-    from multipaxos.joining.supervisor import Supervisor
+    from multipaxos.joining.application.isolated_cluster import IsolatedTestCluster
+    from multipaxos.joining.application.supervisor import Supervisor
 
 running_configs: list[pytest.Config] = []
 """The runs of pytest that are under way in this process, and have loaded this plugin in time."""
@@ -111,7 +111,7 @@ def _isolate(config: pytest.Config) -> None:
     # Python calls this after the program's own handlers, which may use the store.
     atexit.register(_clean_up, os.getpid())
     if setting is True:
-        from multipaxos.joining.isolated_cluster import private_cluster  # noqa: PLC0415 - see above
+        from multipaxos.joining.application.isolated_cluster import private_cluster  # noqa: PLC0415 - see above
 
         Path(isolated_directory).mkdir(mode=0o700)
         private_cluster()
@@ -132,7 +132,7 @@ def _begin_run(config: pytest.Config) -> None:
 
 def _supervisors() -> list[Supervisor]:
     """Return the threads that keep a server running for this process's calls of ``join``."""
-    stores = sys.modules.get("multipaxos.joining.stores")
+    stores = sys.modules.get("multipaxos.joining.application.stores")
     return [*stores.supervisors.values()] if stores else []
 
 
@@ -149,7 +149,7 @@ class _ResetPlugin:
 
     @cached_property
     def _cluster(self) -> IsolatedTestCluster:
-        from multipaxos.joining.isolated_cluster import IsolatedTestCluster  # noqa: PLC0415
+        from multipaxos.joining.application.isolated_cluster import IsolatedTestCluster  # noqa: PLC0415
 
         return IsolatedTestCluster()
 

@@ -27,7 +27,7 @@ CONTRACT_CLASSES: dict[str, Any] = {
 }
 # Each row has a contract's id, an importing module, and a module that it must not import.
 FORBIDDEN_IMPORTS = [
-    ("layers", "multipaxos.client.value", "multipaxos.runtime.ports"),
+    ("layers", "multipaxos.stores.store", "multipaxos.runtime.ports"),
     ("layers", "multipaxos.runtime.ports", "multipaxos.client.errors"),
     ("layers", "multipaxos.cli.framework.entry_point", "multipaxos.instruments.example"),
     ("roles", "composable_paxos.paxos", "multipaxos.errors"),
@@ -35,7 +35,7 @@ FORBIDDEN_IMPORTS = [
     ("acyclic", "harness.virtual.clients", "harness.virtual.cluster"),
     ("support-layers", "tools.surroundings.rows", "benchmarks.rivals.hosts"),
     ("support-layers", "harness.network", "tools.storm.load"),
-    ("runtime-layers", "multipaxos.runtime.node.status", "multipaxos.runtime.serving.info"),
+    ("runtime-layers", "multipaxos.runtime.node.health.status", "multipaxos.runtime.serving.info"),
     ("front-end-layers", "multipaxos.front_end.back_end", "multipaxos.front_end.port.output"),
     ("layers", "multipaxos.front_end.port.dispatch", "multipaxos.runtime.node.node"),
     (
@@ -43,9 +43,15 @@ FORBIDDEN_IMPORTS = [
         "multipaxos.cli.deployment.file_contents",
         "multipaxos.cli.deployment.folder",
     ),
+    (
+        "joining-layers",
+        "multipaxos.joining.background.server",
+        "multipaxos.joining.application.api",
+    ),
+    ("layers", "multipaxos.client.wire", "multipaxos.objects.loopless"),
     ("opaque-requests", "multipaxos.speed.hooks", "multipaxos.machines.pipelines"),
     ("valkey-is-a-client", "multipaxos.valkey.primary", "multipaxos.machines.pipelines"),
-    ("django-stands-on-joining", "multipaxos.django.overview", "multipaxos.cli.status"),
+    ("django-stands-on-joining", "multipaxos.django.admin.overview", "multipaxos.cli.status"),
     ("machine-layers", "multipaxos.machines.keyspace.cost", "multipaxos.machines.commands.sets"),
     ("instrument-layers", "multipaxos.instruments.bench", "multipaxos.instruments.lab"),
     ("versions", "multipaxos.runtime.node.node", "multipaxos.machines.versions.conversions"),

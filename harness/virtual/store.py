@@ -10,7 +10,7 @@ from multipaxos import Store
 from multipaxos.client.servers import Endpoint, format_endpoint
 from multipaxos.client.sessions.pool_builder import build_pool
 from multipaxos.client.transport.backend import IOBackend
-from multipaxos.client.value import connect_pool
+from multipaxos.stores.store import connect_pool
 
 TIMEOUT_SECONDS = 5
 

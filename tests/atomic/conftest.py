@@ -8,8 +8,8 @@ from tests.client.fake_cluster import A, B, C, SocketCluster
 from tests.client.test_coalescing import ADDRESSES
 
 from multipaxos import Store, connect
-from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.objects.codecs.origin_registry import ORIGIN_REGISTRY
 
 
 @pytest.fixture

@@ -16,16 +16,16 @@ from tests.valkey.simulation import VirtualLoop
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
-from multipaxos.client.atomic.async_runner import AsyncAtomicRunner
 from multipaxos.client.calls import Argument, Timeout, to_strings
 from multipaxos.client.errors import NotReachableError
-from multipaxos.client.methods import AsyncMethods
 from multipaxos.front_end.commands.actions import InvalidCommandError
 from multipaxos.front_end.commands.multipaxos_commands import limit_batch_results
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import TRANSACTION
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
+from multipaxos.objects.atomic.async_runner import AsyncAtomicRunner
+from multipaxos.stores.methods import AsyncMethods
 
 T = TypeVar("T")
 

@@ -27,8 +27,8 @@ from multipaxos import (
     connect,
 )
 from multipaxos.chain.links import Refused
-from multipaxos.client.atomic import requests
-from multipaxos.client.atomic.attempt import BufferedWrite
+from multipaxos.objects.atomic import requests
+from multipaxos.objects.atomic.attempt import BufferedWrite
 from multipaxos.recipes import Counter
 
 

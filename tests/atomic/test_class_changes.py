@@ -186,7 +186,7 @@ def test_a_bare_or_old_pydantic_causes_no_obscure_error(program, expected_text):
     program = f"""
 import sys
 from dataclasses import make_dataclass
-from multipaxos.client.codecs.typed import TypedCodec
+from multipaxos.objects.codecs.typed import TypedCodec
 {program}
 print(TypedCodec(kind).encode("key", kind(n=1)))
 """

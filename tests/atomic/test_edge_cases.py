@@ -24,7 +24,7 @@ from tests.atomic.test_calls import atomic_incrementer
 from tests.client.fake_cluster import SocketCluster
 
 from multipaxos import ReplicatedDict, Store, UnknownOutcomeError, recipes
-from multipaxos.client.atomic.requests import reservation_key
+from multipaxos.objects.atomic.requests import reservation_key
 
 # -- interruptions ---------------------------------------------------------------------------------
 

@@ -20,8 +20,8 @@ import pytest
 from tests.atomic.simulated_store import Delivery, SimulatedStore, now, run_in_virtual_time
 
 from multipaxos import ClientError, ReplicatedDict, UnknownOutcomeError
-from multipaxos.client.atomic.requests import COMPARED_CHARACTERS_MAX, SEPARATE_CONDITIONS_MAX
 from multipaxos.machines.pipelines import STEPWISE_MARKER
+from multipaxos.objects.atomic.requests import COMPARED_CHARACTERS_MAX, SEPARATE_CONDITIONS_MAX
 
 KEYS = "abcd"
 RARE_KEYS = [f"rare {number}" for number in range(SEPARATE_CONDITIONS_MAX + 2)]

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from multipaxos import ReplicatedDict
-from multipaxos.client.codecs.typed import TypedCodec
+from multipaxos.objects.codecs.typed import TypedCodec
 
 
 @dataclass

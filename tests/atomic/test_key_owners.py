@@ -12,7 +12,6 @@ from tests.client.fake_cluster import A
 from tests.client.test_coalescing import ADDRESSES
 
 from multipaxos import ReplicatedDict, connect
-from multipaxos.client.lazy_store import LazyStore
 from multipaxos.recipes import (
     AsyncConfiguration,
     Barrier,
@@ -25,6 +24,7 @@ from multipaxos.recipes import (
     Semaphore,
     Session,
 )
+from multipaxos.stores.lazy_store import LazyStore
 
 
 @pytest.mark.parametrize("prefix", ["", "cart:1", "seats", "größé"])

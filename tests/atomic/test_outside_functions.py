@@ -20,8 +20,8 @@ from tests.atomic.simulated_store import SimulatedStore, run_in_virtual_time
 from tests.client.fake_cluster import LOSE_REPLY, A
 
 from multipaxos import ReplicatedDict
-from multipaxos.client import mapping
 from multipaxos.client.transport.backend import run_blocking
+from multipaxos.objects import replicated_dict as mapping
 
 
 @dataclass

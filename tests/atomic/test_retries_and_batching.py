@@ -31,11 +31,11 @@ from multipaxos import (
     Store,
     UnknownOutcomeError,
 )
-from multipaxos.client.atomic import requests
-from multipaxos.client.atomic.attempt import BufferedWrite
-from multipaxos.client.atomic.requests import reservation_key
 from multipaxos.machines.pipelines import split_request
 from multipaxos.machines.state_machine import Command, Failure
+from multipaxos.objects.atomic import requests
+from multipaxos.objects.atomic.attempt import BufferedWrite
+from multipaxos.objects.atomic.requests import reservation_key
 
 
 def max_backoff_store(latency_seconds: float = LATENCY_SECONDS) -> SimulatedStore:

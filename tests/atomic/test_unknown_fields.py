@@ -19,7 +19,7 @@ from tests.atomic.simulated_store import SimulatedStore, run_in_virtual_time
 from typing_extensions import TypedDict
 
 from multipaxos import ReplicatedDict, Store
-from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
+from multipaxos.objects.codecs.origin_registry import ORIGIN_REGISTRY
 
 
 @dataclass

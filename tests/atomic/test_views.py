@@ -7,8 +7,8 @@ from tests.client.fake_cluster import A
 from tests.client.test_coalescing import ADDRESSES
 
 from multipaxos import ReplicatedDict, connect
-from multipaxos.client.lazy_store import LazyStore
 from multipaxos.recipes import Configuration
+from multipaxos.stores.lazy_store import LazyStore
 
 
 @pytest.fixture

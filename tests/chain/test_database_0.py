@@ -16,7 +16,7 @@ MIB = 2**20
 @pytest.fixture(params=["quota", "memory"])
 def limit(request, monkeypatch):
     """Return which limit is reached."""
-    monkeypatch.setattr("multipaxos.runtime.node.quota_reserve.RESERVE_MIB_MIN", 1)
+    monkeypatch.setattr("multipaxos.runtime.node.requests.quota_reserve.RESERVE_MIB_MIN", 1)
     return request.param
 
 

@@ -27,8 +27,8 @@ from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, is_over_quota, 
 from multipaxos.machines.pipelines import pack_conditional_transaction, pack_pipeline
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.texts import value_from_bytes
-from multipaxos.runtime.node.cost_estimates import prepare_dry_run
-from multipaxos.runtime.node.quota_reserve import annotate_with_reserve
+from multipaxos.runtime.node.requests.cost_estimates import prepare_dry_run
+from multipaxos.runtime.node.requests.quota_reserve import annotate_with_reserve
 
 MACHINE = find_machine("dictionary")  # The state machine that executes Redis commands.
 RESERVE_BYTES = MIB // 8

@@ -29,7 +29,6 @@ from multipaxos.client.errors import (
     UnknownOutcomeError,
 )
 from multipaxos.client.member_list import MemberList
-from multipaxos.client.methods import BlockingMethods
 from multipaxos.client.servers import (
     ChainProgress,
     Servers,
@@ -42,6 +41,7 @@ from multipaxos.client.sessions.request_state import RequestState
 from multipaxos.client.wire import decode_optional_string, refusal_if_invalid
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Failure, Result
+from multipaxos.stores.methods import BlockingMethods
 
 
 class StubStore(BlockingMethods):

@@ -27,9 +27,7 @@ from multipaxos import (
     connect,
     connect_async,
 )
-from multipaxos.client import methods
 from multipaxos.client.calls import check_transaction_results
-from multipaxos.client.methods import AsyncMethods
 from multipaxos.client.servers import Endpoint, Identity
 from multipaxos.client.sessions.pool_builder import build_pool
 from multipaxos.client.transport.asyncio_backend import Streams
@@ -37,6 +35,8 @@ from multipaxos.client.transport.blocking_backend import BlockingBackend
 from multipaxos.configuration.config import built_in_config
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
+from multipaxos.stores import methods
+from multipaxos.stores.methods import AsyncMethods
 
 ENDPOINTS = [("127.0.0.1", port) for port in (7001, 7002, 7003)]
 ADDRESSES = [f"{host}:{port}" for host, port in ENDPOINTS]

@@ -6,9 +6,9 @@ from tests.client.fake_cluster import A, B, C, FakeClock, FakeCluster, VirtualBa
 from multipaxos.client.servers import Endpoint, Servers
 from multipaxos.client.sessions.master_route import MASTER_CONNECT_SECONDS_MAX, MasterRoute
 from multipaxos.client.sessions.pool import SessionPool
-from multipaxos.client.value import connect_pool
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.keyspace.lock_records import wakeup_key
+from multipaxos.machines.keyspace.recipe_formats import wakeup_key
+from multipaxos.stores.store import connect_pool
 
 
 class Harness:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import hiredis
 import pytest
 from tests.client.fake_cluster import A, SocketCluster
-from tests.client.test_async_value import run_with_cluster
+from tests.client.test_async_store import run_with_cluster
 
 from multipaxos import AsyncStore, ClosedError, NotReachableError, connect
 from multipaxos.client.sessions import pool

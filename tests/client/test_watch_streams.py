@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from tests.client.fake_cluster import A, SocketCluster
-from tests.client.test_async_value import run_with_cluster
+from tests.client.test_async_store import run_with_cluster
 
 from multipaxos import AsyncStore, Change, MissedChangesError, connect
 from multipaxos.client import AsyncWatch, ClosedError, RefusedError

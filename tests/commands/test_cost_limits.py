@@ -29,7 +29,7 @@ from multipaxos.machines.keyspace.quota import SizedState, measure_state
 from multipaxos.machines.pipelines import pack_conditional_transaction
 from multipaxos.machines.script_keyspace import WRITE_COST
 from multipaxos.machines.state_machine import Command, Failure
-from multipaxos.runtime.node import admission, costly_reads
+from multipaxos.runtime.node.requests import admission, costly_reads
 from multipaxos.system.memory import READ_MEMORY_FRACTION
 
 pytestmark = pytest.mark.no_coverage

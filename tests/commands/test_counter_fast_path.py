@@ -11,8 +11,8 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.applying import sized_state_after
 from multipaxos.machines.keyspace.entries import ATTACHED, Entry, Expiry
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
 from multipaxos.machines.keyspace.quota import SHORT_VALUE_CHARACTERS_MAX, measure_state
+from multipaxos.machines.keyspace.recipe_formats import HELD_PREFIX
 from multipaxos.machines.maps import Map
 
 NOW, EXPIRY_TIME = 8, 9

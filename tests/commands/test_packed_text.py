@@ -24,10 +24,10 @@ from multipaxos.machines.keyspace.databases import DATABASE_PREFIXES
 from multipaxos.machines.keyspace.entries import as_entries, value_at_time
 from multipaxos.machines.keyspace.flat_view import flatten_databases
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
 from multipaxos.machines.keyspace.packing import packed_entry
 from multipaxos.machines.keyspace.pages import HEADER_PREFIX, PAGE_PREFIX
 from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.keyspace.recipe_formats import HELD_PREFIX
 from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import PackedText, unpack
 from multipaxos.machines.pipelines import pack_pipeline

@@ -18,8 +18,8 @@ from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules, apply_charte
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.entries import ATTACHED
-from multipaxos.machines.keyspace.lock_records import legacy_lock_value
 from multipaxos.machines.keyspace.quota import MIB, is_over_quota
+from multipaxos.machines.keyspace.recipe_formats import legacy_lock_value
 from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import MALFORMED
 from multipaxos.machines.register import Register

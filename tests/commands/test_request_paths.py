@@ -60,7 +60,7 @@ from multipaxos.machines.maps import Map
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
-from multipaxos.runtime.node import connectivity
+from multipaxos.runtime.node.health import connectivity
 from multipaxos.runtime.scripting import effects
 
 MACHINE_COMMANDS = {

@@ -1,36 +1,35 @@
 """Runs the doctests of all modules, except those that need a cluster and are run elsewhere."""
 
 import doctest
-import pkgutil
 from importlib import import_module
-from inspect import getsource
+from pathlib import Path
 
 import pytest
 
-import composable_paxos
 import multipaxos
 
 SKIPPED_MODULES = (
     "multipaxos.client",
     "multipaxos.django.",
     "multipaxos.embedding.",
+    "multipaxos.objects.",
     "multipaxos.patroni.",
     "multipaxos.recipes.",
+    "multipaxos.stores",
     "multipaxos.system.windows",
-    "multipaxos.__main__",
 )
-"""Modules that need a cluster, an optional dependency or Windows, or that run on import."""
+"""Modules that need a cluster, an optional dependency or Windows."""
 
 
 def module_names() -> list[str]:
     """Return the names of all modules that have an example."""
-    return [
-        module.name
-        for package in (composable_paxos, multipaxos)
-        for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
-        if not module.name.startswith(SKIPPED_MODULES)
-        and ">>>" in getsource(import_module(module.name))
+    source = Path(multipaxos.__file__).parents[1]
+    names = [
+        ".".join(path.relative_to(source).with_suffix("").parts).removesuffix(".__init__")
+        for path in sorted(source.rglob("*.py"))
+        if ">>>" in path.read_text(encoding="utf-8")
     ]
+    return [name for name in names if not name.startswith(SKIPPED_MODULES)]
 
 
 @pytest.mark.parametrize("name", module_names())

@@ -253,7 +253,7 @@ def test_a_bug_in_what_all_clients_share_halts_the_server(
     with Cluster(tmp_path) as cluster:
         server: Any = cluster.servers["A"]
         monkeypatch.setattr(server, "halt_after_error", lambda error: halts.append(str(error)))
-        monkeypatch.setattr("multipaxos.runtime.node.requests.SUBMIT_BATCH_MAX", 1)
+        monkeypatch.setattr("multipaxos.runtime.node.requests.submission.SUBMIT_BATCH_MAX", 1)
         monkeypatch.setattr(server.replica, "propose_updates", raise_injected_error)
 
         with pytest.raises(InjectedError):

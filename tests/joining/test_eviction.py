@@ -9,9 +9,9 @@ from harness.virtual.cluster import Cluster
 from harness.virtual.proxy import ProxyHarness
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.claims import CLAIM_SECONDS, Claim, ClaimedError
-from multipaxos.joining.eviction import Evictor
-from multipaxos.joining.proxy_connection import ProxyConnector
+from multipaxos.joining.redis_cache.claims import CLAIM_SECONDS, Claim, ClaimedError
+from multipaxos.joining.redis_cache.eviction import Evictor
+from multipaxos.joining.redis_cache.proxy_connection import ProxyConnector
 
 
 class Cache:
@@ -75,8 +75,8 @@ def test_a_cache_far_above_its_limit_is_flushed_if_free_space_is_low(
     cache, monkeypatch, limit, is_emptied
 ):
     """Writers of small keys can outrun SCAN."""
-    monkeypatch.setattr("multipaxos.joining.eviction.KEYS_PER_ROUND_MAX", 100)
-    monkeypatch.setattr("multipaxos.joining.eviction.STRING_BYTES_MAX", 1000)
+    monkeypatch.setattr("multipaxos.joining.redis_cache.eviction.KEYS_PER_ROUND_MAX", 100)
+    monkeypatch.setattr("multipaxos.joining.redis_cache.eviction.STRING_BYTES_MAX", 1000)
 
     cache.evict(50_000, edit_info=with_limit(limit))
 
@@ -163,8 +163,8 @@ def test_a_claim_on_another_database_does_not_pause_eviction(cache):
 @pytest.mark.parametrize("limit", [300_000, 500_000], ids=["FLUSHDB", "DEL"])
 def test_a_claim_stops_a_round_that_has_begun(cache, monkeypatch, limit):
     """The evicting process may be frozen for any time between its check and its deletion."""
-    monkeypatch.setattr("multipaxos.joining.eviction.KEYS_PER_ROUND_MAX", 100)
-    monkeypatch.setattr("multipaxos.joining.eviction.STRING_BYTES_MAX", 1000)
+    monkeypatch.setattr("multipaxos.joining.redis_cache.eviction.KEYS_PER_ROUND_MAX", 100)
+    monkeypatch.setattr("multipaxos.joining.redis_cache.eviction.STRING_BYTES_MAX", 1000)
 
     with pytest.raises(ClaimedError):
         cache.evict(50_000, edit_info=with_limit(limit), MULTI=lambda: cache.claim(Claim(1)))

@@ -7,10 +7,10 @@ import pytest
 
 from multipaxos import BadArgumentError, ConfigError, join
 from multipaxos.joining import identity
+from multipaxos.joining.application.supervisor import Supervisor
 from multipaxos.joining.identity import ClientOnly, check_startable, find_local_entry
 from multipaxos.joining.peer_list import Entry, ResolvedAddresses
 from multipaxos.joining.settings import read_settings
-from multipaxos.joining.supervisor import Supervisor
 
 LOCAL_ADDRESS = ResolvedAddresses(local=("10.0.0.1",))
 REMOTE_ADDRESS = ResolvedAddresses(remote=("10.0.0.2",))

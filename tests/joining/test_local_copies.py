@@ -10,8 +10,8 @@ import pytest
 from tests.statuses import typed
 
 from multipaxos.client import NotReachableError
-from multipaxos.django import copy_conditions
-from multipaxos.django.local_copies import Copies
+from multipaxos.django.cache import copy_conditions
+from multipaxos.django.cache.local_copies import Copies
 from multipaxos.system import change_table, shared_memory
 from multipaxos.system.change_table import FILE_NAME, ChangeTable, why_unsupported
 

@@ -15,12 +15,13 @@ from multipaxos import Store
 from multipaxos.client.servers import Servers
 from multipaxos.client.sessions.master_route import MasterRoute
 from multipaxos.client.sessions.pool import SessionPool
-from multipaxos.client.value import connect_pool
-from multipaxos.joining import invitation, stores
+from multipaxos.joining import invitation
+from multipaxos.joining.application import stores
+from multipaxos.joining.application.supervisor import Supervisor
+from multipaxos.joining.background.inviter import Inviter
 from multipaxos.joining.invitation import Invitation
-from multipaxos.joining.inviter import Inviter
 from multipaxos.joining.settings import read_settings
-from multipaxos.joining.supervisor import Supervisor
+from multipaxos.stores.store import connect_pool
 from multipaxos.system import shared_memory
 
 HOP_SECONDS = 0.001

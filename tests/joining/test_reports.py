@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from harness.virtual.cluster import Cluster
 
-from multipaxos.joining import log_forwarding
+from multipaxos.joining.application import log_forwarding
+from multipaxos.joining.application.log_forwarding import forward_log
+from multipaxos.joining.background.status_reporter import ReplicaStatusReporter, membership_commands
 from multipaxos.joining.directory import LOG_FILE, ByteLocks, ProcessStatus, read_status
-from multipaxos.joining.log_forwarding import forward_log
 from multipaxos.joining.peer_list import Entry
-from multipaxos.joining.status_reporter import ReplicaStatusReporter, membership_commands
 from multipaxos.runtime.ports import NotStartedError
 
 

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from multipaxos.joining.application.supervisor import Supervisor
 from multipaxos.joining.directory import ByteLocks
 from multipaxos.joining.settings import read_settings
-from multipaxos.joining.supervisor import Supervisor
 
 
 @pytest.mark.parametrize(
@@ -29,7 +29,7 @@ def test_only_one_process_polls_often_unless_the_server_is_missing(
 ) -> None:
     monkeypatch.setattr(ByteLocks, "has_server", lambda _: has_server)
     monkeypatch.setattr(ByteLocks, "try_lock", lambda *_, **__: is_first)
-    monkeypatch.setattr("multipaxos.joining.supervisor.launch_server", lambda *_: 0)
+    monkeypatch.setattr("multipaxos.joining.application.supervisor.launch_server", lambda *_: 0)
     monkeypatch.setattr(Supervisor, "_is_used", lambda _: True)
     supervisor = Supervisor(read_settings("app-0", me=me, secret="s" * 32, directory=tmp_path))
     pauses = []

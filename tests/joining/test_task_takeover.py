@@ -2,7 +2,7 @@
 
 from redis import ConnectionError as RedisConnectionError
 
-from multipaxos.django.task_holder import Holder, Silences
+from multipaxos.django.celery.task_holder import Holder, Silences
 
 ROUND_SECONDS = 5
 

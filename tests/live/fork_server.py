@@ -45,7 +45,13 @@ PRELOADED_LIBRARIES = (
     *(f"twisted.internet.{name}" for name in ("default", "endpoints", "threads")),
 )
 """The reactor is not among them: each process needs its own."""
-PRELOADED_PACKAGES = ("multipaxos.cli", "multipaxos.client", "multipaxos.runtime")
+PRELOADED_PACKAGES = (
+    "multipaxos.cli",
+    "multipaxos.client",
+    "multipaxos.objects",
+    "multipaxos.stores",
+    "multipaxos.runtime",
+)
 PRELOADED_MODULES = (
     "multipaxos.instruments.bench.generator",
     "multipaxos.instruments.diagram",

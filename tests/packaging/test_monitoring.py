@@ -26,7 +26,7 @@ from multipaxos.proxy.metrics_and_health import ProxyMetricsAndHealth
 from multipaxos.proxy.proxy import Proxy
 from multipaxos.proxy.server_connection import ProxyEnvironment
 from multipaxos.runtime.monitoring import metrics_and_health
-from multipaxos.runtime.node.alarms import (
+from multipaxos.runtime.node.health.alarms import (
     BEHIND_SECONDS,
     CERTIFICATE_DAYS,
     CLOCK_ERROR_FACTOR,
@@ -39,7 +39,7 @@ from multipaxos.runtime.node.alarms import (
     NEARLY_FULL_FRACTION,
     SLOW_SAVES_FRACTION,
 )
-from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS
+from multipaxos.runtime.node.health.measurements import SLOW_SAVE_SECONDS
 from multipaxos.runtime.node.internal_errors import ALARM_SECONDS
 from multipaxos.valkey.client_port import KeeperPort
 from multipaxos.valkey.keeper import Keeper

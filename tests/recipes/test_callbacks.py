@@ -5,7 +5,7 @@ import threading
 from functools import partial
 
 import pytest
-from tests.client.test_async_value import run_with_cluster
+from tests.client.test_async_store import run_with_cluster
 from tests.recipes.test_threads import LONG_SECONDS, store
 
 from multipaxos.machines.dictionary import Dictionary

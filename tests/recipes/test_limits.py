@@ -45,7 +45,7 @@ def start_holder(
 @pytest.fixture(autouse=True)
 def small_reserve(monkeypatch: pytest.MonkeyPatch) -> None:
     """Remove the reserve's minimum size, so that little data fills the store."""
-    monkeypatch.setattr("multipaxos.runtime.node.quota_reserve.RESERVE_MIB_MIN", 0)
+    monkeypatch.setattr("multipaxos.runtime.node.requests.quota_reserve.RESERVE_MIB_MIN", 0)
 
 
 def fill_store(simulation: RecipeSimulation, *, extra_bytes: int = 0) -> None:

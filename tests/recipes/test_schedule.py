@@ -320,7 +320,7 @@ def test_a_record_of_release_0_11_is_caught_up_on(simulation, outcome, expected)
 
 def test_a_first_run_starts_in_a_store_that_only_has_space_for_locks(simulation, monkeypatch):
     # Shrink the reserve: the space by which locks may exceed the storage quota.
-    monkeypatch.setattr("multipaxos.runtime.node.quota_reserve.RESERVE_MIB_MIN", 0)
+    monkeypatch.setattr("multipaxos.runtime.node.requests.quota_reserve.RESERVE_MIB_MIN", 0)
     fill_store(simulation, extra_bytes=-1000)
     runs = []
     process = SchedulerProcess(simulation, runs, raises=True)
@@ -336,7 +336,7 @@ def test_a_first_run_starts_in_a_store_that_only_has_space_for_locks(simulation,
 
 
 def test_a_run_is_recorded_without_its_error_if_the_store_is_full(simulation, monkeypatch):
-    monkeypatch.setattr("multipaxos.runtime.node.quota_reserve.RESERVE_MIB_MIN", 0)
+    monkeypatch.setattr("multipaxos.runtime.node.requests.quota_reserve.RESERVE_MIB_MIN", 0)
     SchedulerProcess(simulation, [], seconds=3, raises=True)
     wait_until(simulation, 11)
     simulation.call("SET", "filler", "x" * 2**21)

@@ -34,12 +34,11 @@ from multipaxos.recipes import (
     counter,
     election,
     groups,
-    lock,
-    queue,
     session,
 )
 from multipaxos.recipes.execution import thread_runner
-from multipaxos.recipes.locking import lock_handoff
+from multipaxos.recipes.locking import lock, lock_handoff
+from multipaxos.recipes.queueing import queue
 
 pytestmark = FORKING_TEST_MARKS
 

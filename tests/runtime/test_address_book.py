@@ -15,7 +15,7 @@ from tests.runtime.test_peer_tcp import framed
 from multipaxos.chain.messages import Envelope, IAmAt, Sync, WhereAreYou
 from multipaxos.machines.charter import Member
 from multipaxos.runtime.codec import decode_envelope, encode_envelope
-from multipaxos.runtime.node import status
+from multipaxos.runtime.node.health import status
 from multipaxos.runtime.peers.address_book import UNKNOWN_PEERS_MAX
 from multipaxos.runtime.peers.receiving import DropReason
 from multipaxos.runtime.peers.resolver import SocketAddress

@@ -12,8 +12,8 @@ from harness.virtual.monitored_server import MonitoredServer
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.node.alarms import is_nearly_full
-from multipaxos.runtime.node.health import RECENT_REFUSAL_SECONDS, DiskSpace
+from multipaxos.runtime.node.health.alarms import is_nearly_full
+from multipaxos.runtime.node.health.measurements import RECENT_REFUSAL_SECONDS, DiskSpace
 from multipaxos.runtime.peers.receiving import DropReason
 
 

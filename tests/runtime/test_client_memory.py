@@ -27,7 +27,7 @@ from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 from multipaxos.runtime.codec.chunked_json import to_json
-from multipaxos.runtime.node.admission import PIPELINE_MUST_BE_SPLIT
+from multipaxos.runtime.node.requests.admission import PIPELINE_MUST_BE_SPLIT
 from multipaxos.system.memory import Headroom, count_strings, is_out_of_memory, memory_limit_bytes
 from multipaxos.thresholds import LARGE_CHARACTERS
 

@@ -35,7 +35,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts import value_from_bytes
-from multipaxos.runtime.node.admission import STATE_EXCEEDS_MEMORY
+from multipaxos.runtime.node.requests.admission import STATE_EXCEEDS_MEMORY
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.serving.backups import BACKUP_IDLE_SECONDS_MAX, BACKUPS_MAX
 

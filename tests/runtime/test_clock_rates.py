@@ -6,7 +6,7 @@ from harness.virtual.monitored_server import MonitoredServer
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network import ROUGH
-from multipaxos.runtime.node.clock_rates import ClockRates
+from multipaxos.runtime.node.health.clock_rates import ClockRates
 
 
 class ClockObserver:

@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from multipaxos.configuration.cluster_key import NO_KEY, ClusterKey, ClusterKeys, format_key_file
 from multipaxos.configuration.config import ConfigError, load_config
-from multipaxos.runtime.node.cluster_key_reloader import ClusterKeyReloader
+from multipaxos.runtime.node.reloading.cluster_key_reloader import ClusterKeyReloader
 from multipaxos.runtime.peers.encryption import PeerEncryption
 
 OLD_KEY = ClusterKey(b"o" * 32)

@@ -20,9 +20,9 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.node.connectivity import TIMEOUT_POLLS, ConnectivityMonitor
+from multipaxos.runtime.node.health.connectivity import TIMEOUT_POLLS, ConnectivityMonitor
+from multipaxos.runtime.node.health.status import why_not_ready
 from multipaxos.runtime.node.operator_log import OperatorLog
-from multipaxos.runtime.node.status import why_not_ready
 
 # The fields that describe the sender's bootstrap and votes are placeholders.
 PROBE_REPLY = IAmAt(

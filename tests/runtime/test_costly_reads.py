@@ -27,8 +27,12 @@ from multipaxos.machines import find_machine
 from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.costly_reads import READ_BARRIER, SCAN_ORDER_CACHE_SECONDS, CostlyReads
-from multipaxos.runtime.node.requests import BARRIER_POLL_SECONDS, InternalClient
+from multipaxos.runtime.node.requests.costly_reads import (
+    READ_BARRIER,
+    SCAN_ORDER_CACHE_SECONDS,
+    CostlyReads,
+)
+from multipaxos.runtime.node.requests.submission import BARRIER_POLL_SECONDS, InternalClient
 
 READ = make_request_id()
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from harness.virtual.monitored_server import MonitoredServer
 
 from multipaxos.chain.messages import Envelope, Sync
-from multipaxos.runtime.node.health import WINDOW_SECONDS, RecentCounts, disk_space_at
+from multipaxos.runtime.node.health.measurements import WINDOW_SECONDS, RecentCounts, disk_space_at
 
 
 def bootstrap(server: MonitoredServer) -> MonitoredServer:

@@ -9,7 +9,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.composition import compose, strategy_names
 from multipaxos.machines.register import Register
-from multipaxos.runtime.node.status import why_not_ready
+from multipaxos.runtime.node.health.status import why_not_ready
 
 MASTERLESS_REPLICA = compose(strategy_names(master=False))
 FOUNDING = Founding(chain_id="chain-1", machine_kind="register", founders=(("A", "b"),))

@@ -17,8 +17,8 @@ from typing_extensions import override
 from multipaxos.cli import main
 from multipaxos.configuration.cluster_key import ClusterKey, read_keys, read_retired
 from multipaxos.configuration.config import built_in_config, format_server_tables, load_config
-from multipaxos.runtime.node import alarms
-from multipaxos.runtime.node.quorum_loss import RecoveryRefusedError
+from multipaxos.runtime.node.health import alarms
+from multipaxos.runtime.node.health.quorum_loss import RecoveryRefusedError
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.encryption import PeerEncryption
 from multipaxos.runtime.peers.receiving import DropReason

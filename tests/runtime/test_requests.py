@@ -18,12 +18,12 @@ from multipaxos.loop import worker_thread
 from multipaxos.machines.keyspace.cost import CostMeter
 from multipaxos.machines.pipelines import PIPELINE_NAMES
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.node.admission import (
+from multipaxos.runtime.node.change_log import CHANGES_MAX, ChangeLog
+from multipaxos.runtime.node.requests.admission import (
     STATE_EXCEEDS_MEMORY,
     TOO_MANY_ABANDONED,
 )
-from multipaxos.runtime.node.change_log import CHANGES_MAX, ChangeLog
-from multipaxos.runtime.node.requests import ServerRequests
+from multipaxos.runtime.node.requests.submission import ServerRequests
 from multipaxos.runtime.node.slow_link_thread import SlowLinkThread
 from multipaxos.system.memory import Headroom
 from multipaxos.thresholds import IN_FLIGHT_COST_MAX
@@ -186,7 +186,9 @@ def test_large_abandoned_requests_do_not_pile_up_in_an_outage(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A request is abandoned when its client stops waiting. Retries are still accepted."""
-    monkeypatch.setattr("multipaxos.runtime.node.admission.ABANDONED_CHARACTERS_MAX", 150_000)
+    monkeypatch.setattr(
+        "multipaxos.runtime.node.requests.admission.ABANDONED_CHARACTERS_MAX", 150_000
+    )
     requests, reactor = start_server()
     replica = requests.driver.replica
     outcomes = list[Outcome]()

@@ -13,7 +13,7 @@ from multipaxos.chain import request_queue
 from multipaxos.chain.settings import Settings
 from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.proxy import upstream
-from multipaxos.runtime.node import admission_queue
+from multipaxos.runtime.node.requests import admission_queue
 from multipaxos.strategies.forwarding import Held
 
 INCR = "return redis.call('incr', KEYS[1])"
@@ -93,7 +93,9 @@ def test_costly_writes_to_a_blocked_key_are_not_all_admitted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The writes would be applied in one link, which would exceed the in-flight cost limit."""
-    monkeypatch.setattr("multipaxos.runtime.node.admission.estimate_cost", maximal_cost_estimate)
+    monkeypatch.setattr(
+        "multipaxos.runtime.node.requests.admission.estimate_cost", maximal_cost_estimate
+    )
     cluster = Cluster()
     waiting = block_behind_slow_script(client_factory(cluster, "master"), "command")
 

@@ -15,8 +15,8 @@ from multipaxos.machines.charter import Charter, UsersFile
 from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.node.costly_reads import CostlyReads
-from multipaxos.runtime.node.users_reloader import UsersReloader
+from multipaxos.runtime.node.reloading.users_reloader import UsersReloader
+from multipaxos.runtime.node.requests.costly_reads import CostlyReads
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.runtime.rollback_detection import RollbackDetector, SaveCount
 from multipaxos.speed.brevity import DistinguishedLearner

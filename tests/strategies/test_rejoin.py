@@ -59,7 +59,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines.charter import Charter, Member, Rules, admit_command, first_charter_command
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.runtime.node.quorum_loss import member_link_number
+from multipaxos.runtime.node.health.quorum_loss import member_link_number
 from multipaxos.strategies.rejoin import JOIN_LAG_LINKS_MAX, SKIPPED_NUMBERS_MAX, Rejoining
 
 A2 = ProposalID(2, "A")

@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 from harness.certificates import CertificateAuthority
 
-from multipaxos.client import BadArgumentError, connect
+from multipaxos import connect
+from multipaxos.client import BadArgumentError
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.tls_files import TlsFiles

@@ -7,7 +7,8 @@ from harness.virtual.clients import Client
 from harness.virtual.cluster import Cluster
 
 from multipaxos.chain.messages import Answered, Envelope
-from multipaxos.runtime.node import admission, admission_queue, requests
+from multipaxos.runtime.node.requests import admission, admission_queue
+from multipaxos.runtime.node.requests import submission as requests
 from multipaxos.thresholds import CLIENT_SLICE_SECONDS, SEND_COST_PER_CHARACTER
 
 LONG_VALUE = "x" * 100_000

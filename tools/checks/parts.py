@@ -137,8 +137,6 @@ NOT_UNITS = (*SEARCHES, *SIMULATED, *TEACHING, *CAMPAIGNS, *_paths("browser live
 SMOKE = _paths("live/redis/test_redis.py live/redis/test_proxy.py")
 WINDOWS = _paths("live/platforms/test_windows.py")
 STORM_TESTS = _paths("live/storms")
-    "live/storms/test_storm.py live/storms/test_join_storm.py live/storms/test_valkey_storm.py"
-)
 
 UNITS = Tests(("tests",), NOT_UNITS, unmarked=("slow", "release"), options=_in_workers(2))
 # Live tests often wait, so they get more workers than there are cores.

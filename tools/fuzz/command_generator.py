@@ -21,7 +21,6 @@ from multipaxos.machines.declaring.command_parser import NOW_KEYWORD, SEED_KEYWO
 from multipaxos.machines.declaring.usage import parse_usage
 from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.databases import DATABASE_MARKER, DATABASE_PREFIXES
-from multipaxos.machines.keyspace.lock_records import TOKEN_COUNTER_SUFFIX, WAITING_PREFIX
 from multipaxos.machines.keyspace.lock_revocation import READERS_INFIX, SESSION_KEY_PREFIX
 from multipaxos.machines.keyspace.pages import (
     HEADER_PREFIX,
@@ -29,6 +28,7 @@ from multipaxos.machines.keyspace.pages import (
     PAGE_PREFIX,
     CollectionHeader,
 )
+from multipaxos.machines.keyspace.recipe_formats import TOKEN_COUNTER_SUFFIX, WAITING_PREFIX
 from multipaxos.machines.texts import BASE64_PREFIX, value_from_bytes
 from multipaxos.machines.texts.sizes import SIZE_LIMIT_PREFIX
 

@@ -25,8 +25,8 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.arguments import bind_to_database, decode_command
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyed_machine import COMMANDS
-from multipaxos.machines.keyspace.lock_records import legacy_lock_value
 from multipaxos.machines.keyspace.quota import MIB
+from multipaxos.machines.keyspace.recipe_formats import legacy_lock_value
 from multipaxos.machines.pipelines import pack_conditional_transaction, pack_pipeline
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.version_gates import NEWEST_VERSION

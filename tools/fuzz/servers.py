@@ -42,9 +42,9 @@ from multipaxos.instruments.simulation.workloads.redis.command_generator import 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.internal_errors import observers
 from multipaxos.machines.keyspace.databases import append_database, database_numbers
-from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
 from multipaxos.machines.keyspace.lock_revocation import SESSION_KEY_PREFIX
 from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.keyspace.recipe_formats import HELD_PREFIX
 from multipaxos.machines.texts import text_of
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.runtime.codec import decode_envelope, encode_envelope

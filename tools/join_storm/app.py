@@ -17,7 +17,7 @@ from typing import Any
 from tools.join_storm import clock_hook
 
 from multipaxos import ClientError, ReplicatedDict, UnknownOutcomeError, join
-from multipaxos.joining import launch
+from multipaxos.joining.application import launch
 from multipaxos.recipes import Election
 
 logging.basicConfig(level="INFO", format="%(asctime)s %(process)d %(levelname)s %(message)s")

@@ -10,9 +10,9 @@ from multipaxos.cli.cluster_access.printing import print_result
 from multipaxos.cli.cluster_access.requests import connect_for_request
 from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, client_options
 from multipaxos.cli.framework.output import format_local_time, table_lines
-from multipaxos.client import Store
 from multipaxos.recipes import Configuration
 from multipaxos.recipes.locking.contenders import Contender, list_contenders
+from multipaxos.stores.store import Store
 
 REDRAW_SECONDS = 0.2
 

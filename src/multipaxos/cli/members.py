@@ -20,13 +20,14 @@ from multipaxos.cli.cluster_access.targets import TargetServers, client_options
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.output import table_lines
 from multipaxos.cli.framework.parameters import T, host_and_port, refuse_options, seconds_option
-from multipaxos.client import ClientError, Member, Store
+from multipaxos.client import ClientError, Member
 from multipaxos.client.member_list import NoMembersError
 from multipaxos.client.sessions.reconfiguration import NoQuorumError, QuorumAtRiskError
 from multipaxos.configuration.address import Address, ConfigError
 from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, shell_quote
 from multipaxos.runtime.codec import is_uid
 from multipaxos.server_status import ServerStatus
+from multipaxos.stores.store import Store
 from multipaxos.trace import printable
 
 POLL_SECONDS = 0.1

@@ -10,12 +10,12 @@ from multipaxos.cli.cluster_access.requests import connect_for_request
 from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, client_options
 from multipaxos.cli.framework.entry_point import EXIT_FAILED
 from multipaxos.cli.framework.output import format_local_time, table_lines
-from multipaxos.client import Store
 from multipaxos.client.transport.backend import run_blocking
-from multipaxos.machines.keyspace.lock_records import LAST_RUN_SUFFIX
+from multipaxos.machines.keyspace.recipe_formats import LAST_RUN_SUFFIX
 from multipaxos.machines.texts.patterns import escape_pattern
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
 from multipaxos.recipes.scheduling.status import UNKNOWN, RunStatus, ScheduleStatus, read_schedules
+from multipaxos.stores.store import Store
 from multipaxos.trace import printable
 
 COLUMNS = ("key", "expression", "zone", "next due", "last run", "where", "took", "outcome")

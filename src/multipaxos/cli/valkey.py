@@ -26,15 +26,12 @@ from multipaxos.cli.framework.parameters import (
     seconds_option,
 )
 from multipaxos.cli.proxy import can_reread_config_files
-from multipaxos.client import (
-    AsyncStore,
-    connect_async,
-)
 from multipaxos.client.servers import format_endpoint
 from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.server_defaults import LOG_FORMATS
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.errors import as_sentence
+from multipaxos.stores.async_store import AsyncStore, connect_async
 
 if TYPE_CHECKING:
     from multipaxos.valkey.child_process import LaunchOptions

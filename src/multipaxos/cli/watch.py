@@ -12,7 +12,8 @@ from multipaxos.cli.cluster_access.targets import ClientCommand, TargetServers, 
 from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.parameters import number_option
 from multipaxos.cli.framework.result_formatting import quote_string
-from multipaxos.client import Change, Store
+from multipaxos.client import Change
+from multipaxos.stores.store import Store
 
 COUNT_MAX = 999_999_999
 

@@ -37,6 +37,8 @@ Argument: TypeAlias = StrOrBytes | int | float
 Timeout: TypeAlias = float | None
 """The seconds that one call may take; None for the client's default timeout."""
 
+TIMEOUT_SECONDS = 5.0
+"""How long a call waits by default."""
 TIMEOUT_SECONDS_MIN = 0.001
 """The shortest timeout for a request, in seconds. It is used when a call has no time left."""
 

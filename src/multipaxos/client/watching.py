@@ -39,7 +39,7 @@ from multipaxos.client.wire import (
     strings_to_bytes,
 )
 from multipaxos.configuration.limits import END_OF_LINK
-from multipaxos.machines.keyspace.lock_records import WAKEUP_INFIX
+from multipaxos.machines.keyspace.recipe_formats import WAKEUP_INFIX
 from multipaxos.machines.state_machine import Failure
 
 SUBSCRIBE_SECONDS_MAX = 2.0

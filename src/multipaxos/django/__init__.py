@@ -8,24 +8,21 @@ cluster in place of the real one.
 Reading order:
 
 1. ``options`` reads the project's settings, ``checks`` judges them, and ``apps`` loads the app.
-2. ``stores``: the clients that join at their first use. ``local_ports`` explains a taken port, and
-   ``atomic_guard`` refuses side effects in atomic functions. ``settings_url`` is for libraries.
-3. ``cache`` and ``cache_requests``, with ``cache_eviction`` and ``cache_lock``. ``cache_copies``
-   answers reads from ``local_copies``, if ``copy_conditions`` allows that.
-4. ``sessions``, whose database ``session_claim`` protects. ``broker``, ``results`` and ``channels``
-   point other libraries at the replica's proxy. ``celery_connection`` has Celery's rules for an
-   outage. A worker's ``delivery`` moves each task into a list of its ``task_holder``, and
-   ``celery_worker`` sets Celery's defaults and counts the attempts.
-5. ``jobs`` holds the declared schedules, and ``job_modules`` finds misplaced ones. ``task_backend``
-   and ``tasking`` serve Django's tasks. ``startup`` is the middleware that starts the ``workers``
-   of both, at the moments that ``web_servers`` chooses.
-6. ``isolation`` gives tests their private cluster, and ``test_suite`` empties it.
-7. ``admin``: the page that shows the ``overview``, with the ``cluster_status`` and the
-   ``queue_overview``.
+2. ``stores``: the stores that join at their first use. ``local_ports`` explains a taken port, and
+   ``atomic_guard`` refuses side effects in atomic functions. ``cluster_status`` asks the servers.
+3. The other modules that a setting names: ``sessions``, whose database ``session_claim`` protects,
+   ``channels``, ``settings_url``, Celery's ``broker`` and ``results`` with their
+   ``celery_connection``, and ``task_backend``. ``startup`` is the middleware that starts the
+   ``workers`` of schedules and tasks.
+4. One package for each feature: ``cache``, ``celery``, ``scheduling``, ``tasking`` and ``admin``.
+5. ``isolation`` gives tests their private cluster.
+
+No module may be called ``tasks`` or ``schedules``, because Celery and this app import the modules
+of those names from every installed app.
 """
 
-from multipaxos.django.cache import Cache
-from multipaxos.django.jobs import schedule
+from multipaxos.django.cache.backend import Cache
+from multipaxos.django.scheduling.jobs import schedule
 from multipaxos.django.settings_url import redis_url
 from multipaxos.django.startup import middleware
 from multipaxos.django.stores import store

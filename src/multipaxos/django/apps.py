@@ -15,8 +15,8 @@ from django.db.backends.signals import connection_created
 from multipaxos.django import isolation, options, settings_url, workers
 from multipaxos.django.atomic_guard import guard_sql_connection
 from multipaxos.django.checks import check_deployment, check_settings
-from multipaxos.joining.api import reserve_databases
-from multipaxos.joining.stores import supervisors
+from multipaxos.joining.application.api import reserve_databases
+from multipaxos.joining.application.stores import supervisors
 from multipaxos.recipes.hosting.jobs import PREPARATIONS
 
 
@@ -42,6 +42,6 @@ class MultipaxosConfig(AppConfig):
             options.check_no_celery_urls()
         # A worker under gevent, and a spawned process of a pool, load our transport too late.
         if "celery.concurrency" in sys.modules and find_spec("redis"):
-            import_module("multipaxos.django.celery_worker")
+            import_module("multipaxos.django.celery.worker")
         with suppress(ImproperlyConfigured):  # The checks report an invalid value.
             reserve_databases(options.occupied_databases())

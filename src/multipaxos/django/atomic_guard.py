@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from multipaxos.client.atomic.attempt import is_in_atomic_function
+from multipaxos.objects.atomic.attempt import is_in_atomic_function
 
 SQL_WRITE = re.compile(
     r"""

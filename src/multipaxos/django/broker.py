@@ -5,8 +5,9 @@ from typing import Any
 import redis
 from kombu.transport.redis import Transport as RedisTransport
 
-from multipaxos.django import celery_worker, delivery, options  # noqa: F401 - it prepares workers
+from multipaxos.django import options
 from multipaxos.django.atomic_guard import refuse_in_atomic
+from multipaxos.django.celery import delivery, worker  # noqa: F401 - it prepares workers
 from multipaxos.django.celery_connection import Connection, waits_in_tasks
 from multipaxos.django.stores import broker_url
 

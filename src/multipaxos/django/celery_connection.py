@@ -4,6 +4,8 @@ The connection of Celery's broker and results to the replica's proxy, and what i
 To a worker, an outage looks like a dead Redis, which Celery survives. A task's own sends wait for
 the cluster, because Celery drops a task whose retry cannot be sent. Any other process fails as
 sessions do, so that a ``delay()`` does not occupy a web worker.
+
+Stored results name :class:`OutageError` by this module's path, so it cannot move into ``celery``.
 """
 
 import time

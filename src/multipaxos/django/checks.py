@@ -10,9 +10,10 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management import get_commands
 from django.urls import get_resolver
 
-from multipaxos.django import isolation, jobs, options
+from multipaxos.django import isolation, options
+from multipaxos.django.scheduling import jobs
+from multipaxos.joining.application.stores import supervisors
 from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, is_isolated, peer_list_warning
-from multipaxos.joining.stores import supervisors
 
 SETTINGS = (
     "MULTIPAXOS_CACHE_MIB",

@@ -13,10 +13,10 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from multipaxos.django import options
-from multipaxos.joining.isolated_cluster import IsolatedTestCluster, private_cluster
-from multipaxos.joining.isolation_guards import is_unittest, is_unittest_running
+from multipaxos.joining.application.isolated_cluster import IsolatedTestCluster, private_cluster
+from multipaxos.joining.application.isolation_guards import is_unittest, is_unittest_running
+from multipaxos.joining.application.stores import supervisors
 from multipaxos.joining.settings import is_isolated
-from multipaxos.joining.stores import supervisors
 
 
 def isolate() -> IsolatedTestCluster:

@@ -3,11 +3,11 @@
 import time
 
 from multipaxos.configuration.address import ConfigError
+from multipaxos.joining.application.stores import supervisors
 from multipaxos.joining.directory import ByteLocks
 from multipaxos.joining.peer_list import PEER_PORT_OFFSET, Entry
 from multipaxos.joining.ports import RELEASE_SECONDS, is_port_taken
 from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, JoinSettings, is_isolated
-from multipaxos.joining.stores import supervisors
 from multipaxos.system.clock import boot_seconds
 
 POLL_SECONDS = 0.2

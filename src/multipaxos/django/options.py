@@ -11,7 +11,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
-from multipaxos.joining.api import LAST_DATABASE
+from multipaxos.joining.application.api import LAST_DATABASE
 
 APP = "multipaxos.django"
 MIDDLEWARE = "multipaxos.django.middleware"

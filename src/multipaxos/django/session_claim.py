@@ -3,11 +3,11 @@
 import os
 from functools import cached_property
 
-from multipaxos.client.lazy_store import open_database
 from multipaxos.django import options
 from multipaxos.django.stores import cluster, joined_store
-from multipaxos.joining.claims import Claim
+from multipaxos.joining.redis_cache.claims import Claim
 from multipaxos.joining.settings import is_isolated
+from multipaxos.stores.lazy_store import open_database
 from multipaxos.system.fork_guard import ForkGuard
 
 TIMEOUT_SECONDS = 2.0

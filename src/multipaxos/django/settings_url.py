@@ -9,7 +9,7 @@ from django.conf import settings
 
 from multipaxos.django import isolation
 from multipaxos.django.stores import await_start, join_cluster, joined_store
-from multipaxos.joining import api
+from multipaxos.joining.application import api
 from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, is_isolated
 
 BUILD_COMMANDS = ("check", "collectstatic", "compilemessages", "makemessages", "help", "--help")

@@ -12,7 +12,8 @@ from django.core.exceptions import ImproperlyConfigured, MiddlewareNotUsed
 from django.core.handlers.base import BaseHandler
 from django.core.management import CommandError
 
-from multipaxos.django import jobs, options
+from multipaxos.django import options
+from multipaxos.django.scheduling import jobs
 from multipaxos.django.session_claim import session_claim
 from multipaxos.django.stores import join_now
 from multipaxos.joining.settings import is_isolated

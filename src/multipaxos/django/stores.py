@@ -7,14 +7,15 @@ from functools import cache
 from django.core.exceptions import ImproperlyConfigured
 
 from multipaxos import ConfigError
-from multipaxos.client import BadArgumentError, ClientError, Store
-from multipaxos.client.lazy_store import LazyStore
+from multipaxos.client import BadArgumentError, ClientError
 from multipaxos.django import isolation, options
 from multipaxos.django.local_ports import await_free_ports
 from multipaxos.joining import settings as join_settings
-from multipaxos.joining.api import join, start_proxy, supervisor_of
+from multipaxos.joining.application.api import join, start_proxy, supervisor_of
+from multipaxos.joining.application.stores import ISOLATED_TIMEOUT_SECONDS
 from multipaxos.joining.settings import JoinSettings, cluster_addresses, is_isolated, read_settings
-from multipaxos.joining.stores import ISOLATED_TIMEOUT_SECONDS
+from multipaxos.stores.lazy_store import LazyStore
+from multipaxos.stores.store import Store
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.forking import ForkSafeLock

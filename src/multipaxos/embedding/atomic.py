@@ -7,19 +7,26 @@ The base class supports only asyncio. This subclass adds support for Twisted.
 
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Any
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
 from typing_extensions import override
 
-from multipaxos.client.atomic.async_runner import AsyncAtomicRunner
-from multipaxos.client.atomic.call import AtomicCall
 from multipaxos.embedding.event_loop import EventLoop, LoopFuture
+from multipaxos.objects.atomic.async_runner import AsyncAtomicRunner
+from multipaxos.objects.atomic.call import AtomicCall
+from multipaxos.objects.store_protocol import StoreProtocol
+
+
+class _EmbeddedStore(StoreProtocol, Protocol):
+    def _require_running(self) -> tuple[object, EventLoop]:
+        """Return the server and its event loop. Raises NotRunningError."""
 
 
 class EmbeddedAtomicRunner(AsyncAtomicRunner):
     """Waits and starts workers on the embedded server's event loop."""
 
+    store: _EmbeddedStore
     _loop: EventLoop
 
     @override

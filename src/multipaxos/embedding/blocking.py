@@ -15,16 +15,16 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Outcome, Unknown
 from multipaxos.client import Change, ClosedError, StaleValue, UnknownOutcomeError
+from multipaxos.client.blocking_watch import BaseWatch
 from multipaxos.client.calls import Argument, StrOrBytes
 from multipaxos.client.member_list import MemberList
-from multipaxos.client.methods import BlockingMethods
 from multipaxos.client.sessions.reconfiguration import Reconfiguration
-from multipaxos.client.value import BaseWatch
 from multipaxos.configuration.config import Config
 from multipaxos.embedding.event_loop import NotRunningError, close_reactors
 from multipaxos.embedding.local_watch import LocalWatch
 from multipaxos.embedding.replicated_value import EmbeddedOptions, ReplicatedValue
 from multipaxos.runtime.ports import NotStartedError
+from multipaxos.stores.methods import BlockingMethods
 from multipaxos.system.background_loop import BootTimeLoop
 from multipaxos.system.forking import check_for_fork, reset_after_fork
 
@@ -99,7 +99,8 @@ class BlockingReplicatedValue(BlockingMethods):
         return self._value.is_running
 
     @property
-    def timeout_seconds(self) -> float:
+    @override
+    def timeout_seconds(self) -> float:  # type: ignore[override] # Users set it at the start.
         """The time after which a request's outcome is unknown."""
         return self._value.timeout_seconds
 
@@ -151,6 +152,7 @@ class BlockingReplicatedValue(BlockingMethods):
         return self._value._locations()  # noqa: SLF001
 
     @property
+    @override
     def _restarts_after_halt(self) -> bool:
         return self._value._restarts_after_halt  # noqa: SLF001
 

@@ -17,8 +17,8 @@ from typing_extensions import override
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.client import Change, CommandError, NotReachableError, StaleValue
-from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.calls import (
+    TIMEOUT_SECONDS,
     Argument,
     StrOrBytes,
     get_command,
@@ -26,7 +26,6 @@ from multipaxos.client.calls import (
     result_or_raise,
 )
 from multipaxos.client.member_list import MemberList, parse_member_list
-from multipaxos.client.methods import AsyncMethods
 from multipaxos.client.servers import check_timeout
 from multipaxos.client.sessions.reconfiguration import (
     PROBE_TIME_FRACTION,
@@ -34,7 +33,6 @@ from multipaxos.client.sessions.reconfiguration import (
     ServerOperations,
     reconfigure,
 )
-from multipaxos.client.user_functions import check_function, check_has_run
 from multipaxos.client.wire import (
     decode_stored_value,
     has_bytes,
@@ -58,8 +56,8 @@ from multipaxos.machines import MACHINES
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.build_server import build_server
-from multipaxos.runtime.node.costly_reads import READ_BARRIER
-from multipaxos.runtime.node.status import is_out_of_cluster
+from multipaxos.runtime.node.health.status import is_out_of_cluster
+from multipaxos.runtime.node.requests.costly_reads import READ_BARRIER
 from multipaxos.runtime.operations.startup_warnings import why_unreachable
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.ports import (
@@ -70,6 +68,8 @@ from multipaxos.runtime.ports import (
     StorageOptionError,
 )
 from multipaxos.runtime.server import Server
+from multipaxos.stores.methods import AsyncMethods
+from multipaxos.stores.user_functions import check_function, check_has_run
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.forking import ForkedChildren, check_for_fork, reset_after_fork
@@ -537,6 +537,7 @@ class ReplicatedValue(AsyncMethods):
         return error_type(f"server {self.options.uid} is not running: {self._stop_reason}")
 
     @property
+    @override
     def _restarts_after_halt(self) -> bool:
         """Whether the server restarts after a halt. Locks, queues and the like then wait for it."""
         return self._supervisor is not None and self._supervisor.would_restart

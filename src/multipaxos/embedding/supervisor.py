@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from multipaxos.embedding.event_loop import EventLoop
-from multipaxos.runtime.node.status import phase
+from multipaxos.runtime.node.health.status import phase
 from multipaxos.runtime.server import Server
 
 RESTART_SECONDS = 5.0

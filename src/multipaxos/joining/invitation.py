@@ -2,7 +2,7 @@
 The word in shared memory with which a replica's server invites the replica's stores.
 
 A store uses its own server for as long as that server invites it, and otherwise the master. The
-server renews its invitation ten times a second while it keeps up (:mod:`.inviter`). So the
+server renews its invitation ten times a second while it keeps up. So the
 invitation of a server that is frozen or dead lapses by itself, and no call has to probe the server.
 A server of an older release invites nobody.
 

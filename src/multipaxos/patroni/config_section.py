@@ -14,12 +14,14 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from multipaxos.client import BadArgumentError, Store, connect, connect_async
+from multipaxos.client import BadArgumentError
 from multipaxos.configuration.advice import shell_quote
 from multipaxos.configuration.cluster_key import read_keys
 from multipaxos.configuration.config import Config, ConfigError, config_from_patroni
 from multipaxos.configuration.patroni import PatroniSection, parse_section
 from multipaxos.configuration.users import read_users
+from multipaxos.stores.async_store import connect_async
+from multipaxos.stores.store import Store, connect
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,8 +11,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from math import inf
 
-from multipaxos.client import ClientError, NotReachableError, OtherServerError, Store
+from multipaxos.client import ClientError, NotReachableError, OtherServerError
 from multipaxos.client.calls import Timeout, countdown
+from multipaxos.stores.store import Store
 from multipaxos.system.clock import boot_seconds
 
 EXPIRY_MARGIN_FRACTION = 0.5

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import count
 from threading import Event
 
-from multipaxos.client import ClientError, Store
+from multipaxos.client import ClientError
 from multipaxos.client.member_list import MemberList
 from multipaxos.client.quorum import judge_quorum
 from multipaxos.client.sessions.reconfiguration import (
@@ -22,6 +22,7 @@ from multipaxos.client.sessions.reconfiguration import (
 from multipaxos.client.transport.backend import run_blocking
 from multipaxos.configuration.advice import add_options_to_commands
 from multipaxos.patroni.config_section import DcsSettings
+from multipaxos.stores.store import Store
 from multipaxos.system.clock import boot_seconds
 
 _log = logging.getLogger(__name__)

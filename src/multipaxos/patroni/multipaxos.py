@@ -25,12 +25,13 @@ from typing_extensions import override
 
 import multipaxos
 from multipaxos.chain.settings import CLOCK_RATE_ERROR
-from multipaxos.client import Change, ClientError, Store, Version
+from multipaxos.client import Change, ClientError, Version
 from multipaxos.client.calls import Timeout, version_stamp_command
 from multipaxos.errors import MultipaxosError
 from multipaxos.patroni.config_section import DcsSettings, read_section
 from multipaxos.patroni.connection import Connection
 from multipaxos.patroni.health import watch_health
+from multipaxos.stores.store import Store
 
 _log = logging.getLogger(__name__)
 

@@ -9,14 +9,15 @@ Reading order:
 2. ``leasing.leases``: keys that expire unless their holder renews them.
 3. ``leasing.wait_queue``: waiting in order of arrival.
 4. ``base.ownership``: which thread or task owns a lease, and fencing tokens.
-5. ``lock``, and then the other recipes. ``base.worker`` runs the jobs of schedules and queues.
+5. ``locking``, and then the other recipes. ``base.worker`` runs the jobs of ``election``,
+   ``queueing`` and ``scheduling``, and ``hosting`` fits them into the life of their process.
 
 Three modules are only optimizations: ``locking.lock_handoff`` for contended locks,
 ``leasing.session_leases`` for sessions with many keys, and ``execution.limiter`` for many
 concurrent callers. ``execution.thread_runner`` and ``execution.async_runner`` contain what differs
 between threads and asyncio.
 
-As in the client, a recipe's asyncio class defines the methods, and the blocking class wraps them.
+As with stores, a recipe's asyncio class defines the methods, and the blocking class wraps them.
 These methods therefore never call a public method, which would not be a coroutine in both classes.
 """
 
@@ -32,7 +33,7 @@ from multipaxos.recipes.groups import (
     Party,
     Semaphore,
 )
-from multipaxos.recipes.lock import (
+from multipaxos.recipes.locking.lock import (
     AsyncLock,
     AsyncReadLock,
     AsyncWriteLock,
@@ -40,9 +41,9 @@ from multipaxos.recipes.lock import (
     ReadLock,
     WriteLock,
 )
-from multipaxos.recipes.queue import AsyncQueue, Queue
 from multipaxos.recipes.queueing.item import Item
-from multipaxos.recipes.schedule import AsyncSchedule, Schedule
+from multipaxos.recipes.queueing.queue import AsyncQueue, Queue
+from multipaxos.recipes.scheduling.schedule import AsyncSchedule, Schedule
 from multipaxos.recipes.session import AsyncSession, Session
 
 __all__ = [

@@ -21,7 +21,7 @@ from multipaxos.loop.timers import use_monotonic_clock
 from multipaxos.loop.worker_thread import GIL_SWITCH_SECONDS, is_worker_running
 from multipaxos.machines.keyspace.flat_view import entry_count
 from multipaxos.runtime.build_server import build_server
-from multipaxos.runtime.node import status
+from multipaxos.runtime.node.health import status
 from multipaxos.runtime.node.operator_log import LOGGER
 from multipaxos.runtime.operations.console_log import start_console_log
 from multipaxos.runtime.operations.exit_deadline import arm_exit_watchdog

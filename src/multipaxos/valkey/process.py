@@ -15,7 +15,6 @@ from typing import Any, NoReturn
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 
-from multipaxos.client import AsyncStore
 from multipaxos.client.transport.tls import ReloadingTlsConnector
 from multipaxos.configuration.address import Address, ConfigError
 from multipaxos.configuration.pem import read_certificate_and_key
@@ -31,6 +30,7 @@ from multipaxos.runtime.operations.standard_input import watch_stdin
 from multipaxos.runtime.peers.listening import BACKLOG, describe_listen_error, listen_tcp
 from multipaxos.runtime.peers.resolver import look_up_listen_address
 from multipaxos.runtime.ports import NotStartedError
+from multipaxos.stores.async_store import AsyncStore
 from multipaxos.system.calls import require_socket_option
 from multipaxos.trace import printable
 from multipaxos.valkey.access import SUPPORTED_TLS_SETTINGS, restrict_tls

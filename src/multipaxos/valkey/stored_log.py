@@ -16,7 +16,6 @@ from typing import Any, TypeAlias, TypeVar
 import msgspec
 
 from multipaxos.client import (
-    AsyncStore,
     AuthenticationError,
     ClientError,
     ClosedError,
@@ -25,6 +24,7 @@ from multipaxos.client import (
 )
 from multipaxos.front_end.log import Log
 from multipaxos.server_status import ServerStatus
+from multipaxos.stores.async_store import AsyncStore
 from multipaxos.valkey.errors import (
     ClusterFullError,
     FencedError,

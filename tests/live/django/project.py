@@ -13,8 +13,9 @@ os.environ["DJANGO_SETTINGS_MODULE"] = "hall.settings"
 django.setup()
 from django.core.cache import cache, caches
 from multipaxos import ClientError, redis_url
-from multipaxos.django import cache_eviction, cache_lock, cache_requests
-from multipaxos.client import lazy_store, outage as outage_module
+from multipaxos.django.cache import eviction as cache_eviction, lock as cache_lock
+from multipaxos.django.cache import requests as cache_requests
+from multipaxos.stores import lazy_store, outage as outage_module
 from multipaxos.django import sessions, store, stores
 
 raises = unittest.TestCase().assertRaisesRegex

@@ -42,7 +42,7 @@ def test_the_cache_evicts_and_clears_only_its_own_keys(project):
     project.configure(SMALL_CACHES)
 
     printed = project.run_script("""
-from multipaxos.django import cache_eviction
+from multipaxos.django.cache import eviction as cache_eviction
 import random
 cache_eviction._random = random.Random(1)
 database = open_database(15, 100)

@@ -8,7 +8,7 @@ pytestmark = pytest.mark.live
 SENDER = """
 import threading
 from kombu.exceptions import OperationalError
-from multipaxos.client import outage as outage_module
+from multipaxos.stores import outage as outage_module
 from multipaxos.django import celery_connection
 from hall.tasks import app, send_ticket
 
@@ -93,9 +93,9 @@ assert open_database(13, 100).call("LLEN", "celery") == 2
 
 def test_the_first_delay_waits_for_a_server_that_is_starting(project):
     project.start_script("""
-from multipaxos.client import outage as outage_module
+from multipaxos.stores import outage as outage_module
 from multipaxos.django import celery_connection, stores
-from multipaxos.joining import supervisor
+from multipaxos.joining.application import supervisor
 from hall.tasks import send_ticket
 
 launch = supervisor.launch_server

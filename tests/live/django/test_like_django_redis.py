@@ -182,7 +182,7 @@ wait_until(lambda: not lock.locked())
 def test_a_lock_needs_no_redis_py(project):
     project.run_script("""
 import sys
-del sys.modules["multipaxos.django.cache_lock"]
+del sys.modules["multipaxos.django.cache.lock"]
 sys.modules["redis"] = sys.modules["redis.exceptions"] = None
 with cache.lock("a"), raises(ValueError, "could not be acquired"), cache.lock("a", blocking=False):
     pass

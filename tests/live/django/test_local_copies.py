@@ -12,7 +12,8 @@ pytestmark = [
 
 HELPERS = """
 import random, threading
-from multipaxos.django import cache_copies, cache_eviction, overview
+from multipaxos.django.cache import copies as cache_copies, eviction as cache_eviction
+from multipaxos.django.admin import overview
 cache_copies.INQUIRY_SECONDS = 0.5
 execute = cache_store.execute
 requests = []
@@ -118,7 +119,7 @@ class Replicas:
     def patch_servers(self, source):
         """Make each server run *source* before it starts."""
         self.prelude = f"""
-from multipaxos.joining import launch
+from multipaxos.joining.application import launch
 launch.RUN_MODULE = launch.RUN_MODULE.replace("del sys", {f"exec({source!r}); del sys"!r})
 """
 

@@ -88,7 +88,8 @@ def test_a_cron_expression_is_in_the_time_zone_of_the_project(project):
     project.configure("TIME_ZONE = 'Asia/Tokyo'")
 
     project.run_script("""
-from multipaxos.django import jobs, schedule
+from multipaxos.django.scheduling import jobs
+from multipaxos.django import schedule
 schedule(key="local", cron="30 2 * * *")(print)
 schedule(key="utc", cron="30 2 * * *", zone="UTC")(print)
 due_ms = {key: job.recipe._due_times.first_after(0) for key, job in jobs._declarations.items()}

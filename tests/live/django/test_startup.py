@@ -235,7 +235,9 @@ def test_only_a_project_with_our_task_backend_needs_django_6(project):
     project.run_script("""
 import sys
 from django.conf import settings
-from multipaxos.django import checks, jobs, options, overview
+from multipaxos.django import checks, options
+from multipaxos.django.scheduling import jobs
+from multipaxos.django.admin import overview
 
 assert not checks.check_settings()
 jobs.start_all(options.task_queues())

@@ -60,7 +60,7 @@ def lose_a_reply(client, connection, command, **options):
 redis.Redis.parse_response = lose_a_reply
 """
 BREAK_AT_WILL = """
-from multipaxos.django.task_holder import Holder
+from multipaxos.django.celery.task_holder import Holder
 
 parse_response = redis.Redis.parse_response
 keep_only, delete = Holder.keep_only, Holder.delete
@@ -89,7 +89,7 @@ redis.Redis.parse_response = break_once
 Holder.keep_only, Holder.delete = fail_in_outage, acknowledge_unless_closing
 """
 ACK_WHEN_CLOSED = """
-from multipaxos.django.delivery import Channel
+from multipaxos.django.celery.delivery import Channel
 
 close = Channel.close
 

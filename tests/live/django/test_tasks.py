@@ -73,7 +73,8 @@ from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.utils import timezone
 from hall.shared import Booking, seats
 from hall.tasks import *
-from multipaxos.django import jobs, options
+from multipaxos.django.scheduling import jobs
+from multipaxos.django import options
 from multipaxos.recipes.hosting.registry import REGISTRY
 from multipaxos.django.tasking import queue as queue_module, run as run_module
 from multipaxos.recipes.queueing.inspection import QueueInspector

@@ -31,7 +31,7 @@ from multipaxos.embedding import NotRunningError, replicated_value
 from multipaxos.instruments.cli.server_harness import loopback_servers, write_config
 from multipaxos.recipes import AsyncLock
 from multipaxos.runtime.node import change_log
-from multipaxos.runtime.node.health import Health
+from multipaxos.runtime.node.health.measurements import Health
 from multipaxos.runtime.ports import NotStartedError, StorageError
 from multipaxos.runtime.server import Server
 from multipaxos.thresholds import SUBMIT_BATCH_MAX

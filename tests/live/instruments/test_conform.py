@@ -16,7 +16,8 @@ from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
 from harness.virtual.clients import request
 from typing_extensions import override
 
-from multipaxos.client import Chosen, Client, connect
+from multipaxos import connect
+from multipaxos.client import Chosen, Client
 from multipaxos.front_end.port.hand_off import UNPIPELINED_BEFORE_HAND_OFF
 from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.recipes import Election, Lock, Schedule, Semaphore

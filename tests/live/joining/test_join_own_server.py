@@ -29,7 +29,7 @@ signal.pause()
 CALLER = """
 import asyncio, os, signal, sys, time
 from multipaxos import join, join_async
-from multipaxos.client.lazy_store import open_database
+from multipaxos.stores.lazy_store import open_database
 
 store = join(timeout_seconds=100)
 async_store = join_async(timeout_seconds=100)

@@ -228,7 +228,8 @@ def test_exiting_during_a_supervisor_poll_leaves_no_temporary_directory(machine)
     """The poll could recreate the directory, or make the server save its deleted state again."""
     program = """
 import atexit, threading
-from multipaxos.joining import directory, isolated_cluster
+from multipaxos.joining import directory
+from multipaxos.joining.application import isolated_cluster
 
 began, opened = threading.Event(), threading.Event()
 atexit.register(lambda: opened.wait() and print("left:", glob.glob("multipaxos-*")))

@@ -30,10 +30,10 @@ from redis.retry import Retry
 from redis.sentinel import Sentinel
 
 from multipaxos import connect as connect_to
-from multipaxos.client.value import Store
 from multipaxos.front_end.port.file_limit import allowed_connections
 from multipaxos.instruments.cli.server_harness import wait_until
 from multipaxos.machines import pipelines
+from multipaxos.stores.store import Store
 
 # "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]

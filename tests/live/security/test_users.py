@@ -18,9 +18,9 @@ from click.testing import CliRunner
 from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
 from harness.virtual.users import make_user
 
-from multipaxos import ReplicatedDict, connect, connect_async
+from multipaxos import ReplicatedDict, Store, connect, connect_async
 from multipaxos.cli import main
-from multipaxos.client import AuthenticationError, RefusedError, Store
+from multipaxos.client import AuthenticationError, RefusedError
 from multipaxos.client.multiplexing.watch_streams import DEDICATED_STREAMS_MAX
 from multipaxos.configuration.user_editions import with_new_stamp
 from multipaxos.configuration.users import Users, format_users_file, users_digest

@@ -21,7 +21,7 @@ from fastapi import FastAPI
 from typing_extensions import override
 
 from multipaxos import connect, join
-from multipaxos.client.value import Value
+from multipaxos.stores.store import Value
 
 COLLECTOR = ("192.0.2.1", 9999)
 PAUSE_SECONDS = 0.2

@@ -8,10 +8,11 @@ from multipaxos.cli.cluster_access.failures import NoResultError, to_cli_error, 
 from multipaxos.cli.cluster_access.hints import explain_key_errors, explain_long_wait, usage_hint
 from multipaxos.cli.cluster_access.targets import TargetServers
 from multipaxos.cli.framework.entry_point import EXIT_USAGE, BadInputError
-from multipaxos.client import ClientError, Store
+from multipaxos.client import ClientError
 from multipaxos.client.calls import chosen_or_raise
 from multipaxos.client.protocol.error_messages import ErrorKind, classify_error
 from multipaxos.machines.texts import byte_length, from_python_string
+from multipaxos.stores.store import Store
 
 
 def check_arguments(targets: TargetServers, *arguments: str) -> None:

@@ -28,21 +28,15 @@ from multipaxos.cli.framework.parameters import (
     require_server,
     timeout_option,
 )
-from multipaxos.client import (
-    Client,
-    ClientError,
-    Identity,
-    NotReachableError,
-    Store,
-)
+from multipaxos.client import Client, ClientError, Identity, NotReachableError
 from multipaxos.client.servers import format_endpoint
 from multipaxos.client.sessions.addresses import ParsedAddresses
 from multipaxos.client.sessions.pool_builder import build_pool
 from multipaxos.client.transport.blocking_backend import BlockingBackend
-from multipaxos.client.value import connect_pool
 from multipaxos.configuration.address import parse_address
 from multipaxos.configuration.config import Config
 from multipaxos.health.targets import Targets, TargetServer
+from multipaxos.stores.store import Store, connect_pool
 from multipaxos.system.log_once import LogOnce
 from multipaxos.trace import printable
 

@@ -17,9 +17,10 @@ from multipaxos.cli.framework.result_formatting import result_lines
 from multipaxos.cli.repl.tokenizer import split_line
 from multipaxos.cli.status import print_statuses
 from multipaxos.cli.watch import print_changes
-from multipaxos.client import ClientError, Store
+from multipaxos.client import ClientError
 from multipaxos.health.statuses import fetch_cluster_status, successful_statuses
 from multipaxos.machines.json_values import result_to_json
+from multipaxos.stores.store import Store
 
 SHELL_USAGES: Mapping[str, str] = {
     "help": "help [command]",

@@ -1,1 +1,1 @@
-"""Commands for ``manage.py``."""
+"""The ``commands`` for ``manage.py``, and the ``test_suite`` of its command ``test``."""

@@ -14,7 +14,6 @@ from django.tasks.signals import task_enqueued
 from django.utils.json import normalize_json
 from typing_extensions import override
 
-from multipaxos.client.atomic.attempt import Addition, current_attempt
 from multipaxos.client.transport.backend import run_blocking
 from multipaxos.django import options, workers
 from multipaxos.django.stores import store
@@ -22,6 +21,7 @@ from multipaxos.django.tasking.history import History, Message, import_task
 from multipaxos.django.tasking.run import TaskRun, load_task, send_signal
 from multipaxos.django.tasking.sql_commit import after_sql_commit
 from multipaxos.machines.state_machine import Command
+from multipaxos.objects.atomic.attempt import Addition, current_attempt
 from multipaxos.recipes import Queue, Schedule
 from multipaxos.recipes.queueing.claiming import Claim
 from multipaxos.recipes.queueing.inspection import QueueInspector

@@ -19,7 +19,7 @@ from collections.abc import Container
 from itertools import accumulate
 
 from multipaxos.machines.declaring.declarations import DeclarationTable
-from multipaxos.machines.keyspace import lock_records
+from multipaxos.machines.keyspace import recipe_formats
 from multipaxos.machines.keyspace.cost import ESCAPE_COST, PATTERN_MATCH_COST, cost_to_copy
 from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, StorageEncoding
 from multipaxos.machines.keyspace.entries import (
@@ -30,7 +30,7 @@ from multipaxos.machines.keyspace.entries import (
     value_at_time,
 )
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.keyspace.lock_records import (
+from multipaxos.machines.keyspace.recipe_formats import (
     HANDOFF_SEPARATOR,
     HELD_PREFIX,
     TOKEN_COUNTER_SUFFIX,
@@ -164,7 +164,7 @@ def _lock(
     record = _read_string(keyspace, key)
     # Old versions of the state machine also accept digits outside ASCII.
     can_parse = record.isascii() or keyspace.encoding.uses_unicode_tables
-    is_free = can_parse and lock_records.is_free(record)
+    is_free = can_parse and recipe_formats.is_free(record)
     lease_expiry = keyspace.expiry_after(lease)
     return _acquire_or_enqueue(
         keyspace, key, queue_key, entry_key, lock_value, lease_expiry, is_free=is_free

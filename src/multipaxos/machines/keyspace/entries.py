@@ -22,7 +22,7 @@ from a clock that all servers share through the replicated log.
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
-from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
+from multipaxos.machines.keyspace.recipe_formats import HELD_PREFIX
 from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import StoredText
 

@@ -16,7 +16,7 @@ from multipaxos.machines.keyspace.entries import (
     expiry_time_or_lease_key,
     is_held_lock,
 )
-from multipaxos.machines.keyspace.lock_records import mark_lost
+from multipaxos.machines.keyspace.recipe_formats import mark_lost
 
 READERS_INFIX = "#readers/"
 """

@@ -1,7 +1,7 @@
 """Decides which values are packed: see :mod:`multipaxos.machines.packed_text`."""
 
-from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
 from multipaxos.machines.keyspace.pages import PAGE_PREFIX
+from multipaxos.machines.keyspace.recipe_formats import HELD_PREFIX
 from multipaxos.machines.keyspace.valkey_index import VALKEY_PREFIX
 from multipaxos.machines.packed_text import PackedText
 from multipaxos.machines.state_machine import State

@@ -3,7 +3,8 @@ The quota: a limit on the size of the state, which is replicated like the state 
 
 All servers measure the state alike, so they refuse the same writes. A write that does not make the
 state larger is never refused, so a state above its quota loses nothing, and clients can shrink it.
-Some other writes may exceed the quota too: see :mod:`multipaxos.runtime.node.quota_reserve`.
+Some other writes may exceed the quota too: see
+:mod:`multipaxos.runtime.node.requests.quota_reserve`.
 
 Along with the size, this module maintains an index of the keys that must be found without a full
 scan.

@@ -8,7 +8,7 @@ task, and a heartbeat uses the same command as a cached value. So this module lo
 keys and at the fields of messages.
 
 Replicated logs from version 7 of the state machine are replayed with the patterns below, so the
-patterns must never change. Add new ones in :mod:`multipaxos.runtime.node.quota_reserve`.
+patterns must never change. Add new ones in :mod:`multipaxos.runtime.node.requests.quota_reserve`.
 """
 
 import re

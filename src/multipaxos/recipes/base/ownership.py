@@ -18,9 +18,9 @@ from weakref import ref
 
 from typing_extensions import override
 
-from multipaxos.client.atomic.attempt import NonAtomicMethod
 from multipaxos.client.errors import ClosedError
 from multipaxos.errors import MultipaxosError
+from multipaxos.objects.atomic.attempt import NonAtomicMethod
 from multipaxos.recipes.base.recipe import KeyedRecipe, RecipeOptions, StoreOrSession
 from multipaxos.recipes.execution.calls import RecipeCall, log
 from multipaxos.recipes.leasing.leases import HeldLease

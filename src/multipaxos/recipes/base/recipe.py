@@ -15,19 +15,19 @@ from weakref import WeakValueDictionary
 
 from typing_extensions import override
 
-from multipaxos.client.atomic.attempt import NonAtomicMethod
 from multipaxos.client.calls import to_strings
-from multipaxos.client.key_owners import register_recipe
-from multipaxos.client.methods import AsyncMethods, BlockingMethods
 from multipaxos.errors import MultipaxosError
+from multipaxos.objects.atomic.attempt import NonAtomicMethod
+from multipaxos.objects.key_owners import register_recipe
 from multipaxos.recipes.execution.callbacks import Callback
 from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner, is_outage, log
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
+from multipaxos.recipes.execution.store_protocol import RecipeStore
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
 from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet, OnLost, OnRenewalInDoubt
 from multipaxos.system.forking import check_for_fork
 
-StoreOrSession: TypeAlias = "BlockingMethods | AsyncMethods | RecipeRunner | Recipe"
+StoreOrSession: TypeAlias = "RecipeStore | RecipeRunner | Recipe"
 """
 What a recipe is built on: a store or a session. The simulator instead passes a runner, which
 provides a store's recipes with clocks, events and background jobs.
@@ -111,8 +111,8 @@ class Recipe:
         self.session = store if isinstance(store, Recipe) else None
         if self.session is not None and explicit_options:
             raise TypeError(f"{min(explicit_options)} belongs to the session: pass it there")
-        self.runner: Any = self.session.runner if self.session else _get_runner(store)
-        self.store = self.runner.store
+        self.runner: Any = store.runner if isinstance(store, Recipe) else _get_runner(store)
+        self.store: RecipeStore = self.runner.store
         self._check_kind_of_store()
         if on_doubt is not None:
             explicit_options["on_doubt"] = Callback(on_doubt, self.runner, role="on_doubt")
@@ -246,13 +246,13 @@ _runners: WeakValueDictionary[int, RecipeRunner] = WeakValueDictionary()
 """The runner of each store, by the store's identity."""
 
 
-def _get_runner(store: object) -> RecipeRunner:
+def _get_runner(store: RecipeStore | RecipeRunner) -> RecipeRunner:
     if isinstance(store, RecipeRunner):
         return store
     if not hasattr(store, "execute"):
         raise TypeError(f"a recipe needs a connected store or a session, not {store!r}")
     runner_type: type[RecipeRunner] = ThreadRunner
-    if iscoroutinefunction(store.execute):
+    if store._is_async:  # noqa: SLF001 - not for users
         from multipaxos.recipes.execution.async_runner import AsyncRunner  # noqa: PLC0415 - imports asyncio
 
         runner_type = AsyncRunner

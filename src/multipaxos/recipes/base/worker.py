@@ -15,7 +15,6 @@ from math import inf
 from typing import Any, ClassVar, Generic, TypeVar, Unpack
 
 from multipaxos.client.errors import ClosedError
-from multipaxos.client.user_functions import check_function, is_async_function
 from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.base.recipe import KeyedRecipe, RecipeOptions, StoreOrSession
 from multipaxos.recipes.execution.callbacks import check_job_has_run
@@ -25,6 +24,7 @@ from multipaxos.recipes.hosting import web_servers
 from multipaxos.recipes.hosting.jobs import call_plain_job, prepare_job
 from multipaxos.recipes.hosting.registry import REGISTRY, Entry, log_wait
 from multipaxos.recipes.hosting.web_servers import Start
+from multipaxos.stores.user_functions import check_function, is_async_function
 from multipaxos.system.forking import check_for_fork, reset_after_fork
 from multipaxos.system.log_once import LogOnce
 

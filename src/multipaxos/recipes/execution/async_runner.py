@@ -70,7 +70,7 @@ class AsyncRunner(RecipeRunner):
 
     def can_caller_await(self) -> bool:
         """Return whether the calling thread could await a coroutine of the store."""
-        return bool(self.store._can_caller_await())  # noqa: SLF001 - not for users
+        return self.store._can_caller_await()  # noqa: SLF001 - not for users
 
     async def run_job(self, work: JobFunction) -> None:
         """Do *work* as a job, in the calling task."""

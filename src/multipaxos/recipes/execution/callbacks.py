@@ -6,10 +6,10 @@ from functools import partial
 from inspect import isawaitable, iscoroutine
 from math import inf
 
-from multipaxos.client.loopless import FinishedCoroutine
-from multipaxos.client.user_functions import check_function, check_has_run
+from multipaxos.objects.loopless import FinishedCoroutine
 from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner, log
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
+from multipaxos.stores.user_functions import check_function, check_has_run
 
 ERROR_CHARACTERS_MAX = 200
 

@@ -43,6 +43,7 @@ from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.patterns import escape_pattern
 from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter, EventLike
+from multipaxos.recipes.execution.store_protocol import RecipeStore
 from multipaxos.system.clock import boot_seconds, wall_milliseconds
 from multipaxos.system.fork_safe_log import ForkSafeLogger
 from multipaxos.system.forking import reset_after_fork
@@ -93,7 +94,7 @@ class RecipeRunner(ABC):
     cancellations: ClassVar[tuple[type[BaseException], ...]] = ()
     """What the end of an event loop raises in each of its tasks."""
 
-    def __init__(self, store: Any) -> None:
+    def __init__(self, store: RecipeStore) -> None:
         self.store = store
         self.after_fork()
         reset_after_fork(self)
@@ -123,7 +124,7 @@ class RecipeRunner(ABC):
 
     async def servers_time(self) -> float:
         """Return the servers' time of day; the local time if the server runs in this process."""
-        clock = getattr(self.store, "_servers_clock", None)
+        clock = self.store._servers_clock  # noqa: SLF001 - not for users
         if clock is None:
             return self.time_of_day()
         # Reading the clock opens connections. So one caller reads it, and the others hit the cache.
@@ -336,7 +337,7 @@ class RecipeCall:
         except ClosedError:
             if self.deadline.has_passed:
                 return None  # It was cancelled meanwhile.
-            if not getattr(self._runner.store, "_restarts_after_halt", False):
+            if not self._runner.store._restarts_after_halt:  # noqa: SLF001 - not for users
                 raise
         # A server in this process has failed and is restarting, which ends its watches. Report a
         # gap, so that the caller rereads.

@@ -12,9 +12,9 @@ from weakref import WeakSet, ref
 
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.transport.backend import run_blocking
-from multipaxos.client.value import Store
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
+from multipaxos.stores.store import Store
 from multipaxos.system.forking import restart_after_fork
 from multipaxos.system.threads import gevent_safe_sleep_function, may_gevent_patch, start_daemon
 
@@ -65,7 +65,8 @@ class Preloader:
         self.loaded: LoadedKeys | None = None
         self._store = store
         self._prefix = prefix
-        self._runner = ThreadRunner(Store(pool, timeout_seconds=store.timeout_seconds))
+        self._own_store = Store(pool, timeout_seconds=store.timeout_seconds)
+        self._runner = ThreadRunner(self._own_store)
         _preloaders.add(self)
         self._start()
 
@@ -75,6 +76,7 @@ class Preloader:
         pid = os.getpid()
         sleep = gevent_safe_sleep_function()
         pool = self._store._pool
+        own_store = self._own_store
         runner = self._runner
         prefix = self._prefix
 
@@ -97,7 +99,7 @@ class Preloader:
                 sleep(POLL_SECONDS)
             if os.getpid() == pid:
                 with suppress(Exception):  # gevent cannot close a socket from before its patch.
-                    runner.store.close()
+                    own_store.close()
 
         with suppress(RuntimeError):  # The program is ending.
             start_daemon(preload_loop)

@@ -2,7 +2,7 @@
 Formats and parses the JSON in the key of a lock, or of another lease.
 
 A held key has the holder's name, and a unique acquisition id in the field ``hold``. FLUSHDB revokes
-the lease by renaming that field to ``lost``. :mod:`multipaxos.machines.keyspace.lock_records`
+the lease by renaming that field to ``lost``. :mod:`multipaxos.machines.keyspace.recipe_formats`
 defines the exact layout, which the servers also read.
 """
 
@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from multipaxos.machines.keyspace.lock_records import held_lock_value, legacy_lock_value
+from multipaxos.machines.keyspace.recipe_formats import held_lock_value, legacy_lock_value
 
 
 def format_lease_value(name: str, since: float, lease_id: str) -> str:

@@ -19,7 +19,7 @@ from itertools import compress
 from typing import Generic, TypeAlias, TypeVar
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.keyspace.lock_records import WAITING_PREFIX
+from multipaxos.machines.keyspace.recipe_formats import WAITING_PREFIX
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import common_prefix
 from multipaxos.recipes.execution.calls import Deadline, RecipeCall, none_if_refused

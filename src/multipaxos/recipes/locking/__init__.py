@@ -1,1 +1,7 @@
-"""Distributed lock internals: handoff to waiters, periodic jobs, old formats, and listing."""
+"""
+Distributed locks with fencing tokens.
+
+Reading order: ``lock`` has the public classes. ``lock_handoff`` passes a busy lock straight to the
+next waiter, and ``once_per_period`` serves ``run_once``. ``contenders`` lists the holders and
+waiters for an operator.
+"""

@@ -5,8 +5,8 @@ from contextlib import suppress
 from math import isfinite
 from typing import Literal, NamedTuple
 
-from multipaxos.machines.keyspace.lock_records import WAITING_PREFIX
 from multipaxos.machines.keyspace.lock_revocation import READERS_INFIX
+from multipaxos.machines.keyspace.recipe_formats import WAITING_PREFIX
 from multipaxos.recipes.leasing.lock_record import (
     parse_holder,
     parse_lease_fields,

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing_extensions import override
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.keyspace.lock_records import (
+from multipaxos.machines.keyspace.recipe_formats import (
     HANDOFF_SEPARATOR,
     WAITING_PREFIX,
     legacy_lock_value,

@@ -21,7 +21,7 @@ from math import ceil, inf
 from typing_extensions import override
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.keyspace.lock_records import add_field
+from multipaxos.machines.keyspace.recipe_formats import add_field
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.execution.calls import Deadline, RecipeCall, is_outage, log
 from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet

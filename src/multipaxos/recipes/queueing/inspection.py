@@ -6,7 +6,6 @@ from math import inf
 from typing import TypeVar
 
 from multipaxos.client.transport.backend import run_blocking
-from multipaxos.client.value import Store
 from multipaxos.machines.pipelines import expect_result
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.patterns import escape_pattern
@@ -14,6 +13,7 @@ from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
 from multipaxos.recipes.queueing.layout import RETRIED, QueueLayout, Record, parse_record
 from multipaxos.recipes.queueing.old_items import OldItems, find_old_queues
+from multipaxos.stores.store import Store
 from multipaxos.units import format_duration
 
 T = TypeVar("T")

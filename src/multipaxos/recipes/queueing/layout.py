@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import NamedTuple, Self
 
-from multipaxos.machines.keyspace.lock_records import NEW_ITEM_PREFIX, QUEUE_WAKE_SUFFIX
+from multipaxos.machines.keyspace.recipe_formats import NEW_ITEM_PREFIX, QUEUE_WAKE_SUFFIX
 from multipaxos.machines.state_machine import Command
 
 WAKE_TTL_MS = "1000"

@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import compress
 from typing import TypeAlias
 
-from multipaxos.client.value import Store
 from multipaxos.machines.pipelines import expect_result
 from multipaxos.machines.texts.patterns import escape_pattern
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
+from multipaxos.stores.store import Store
 
 ITEMS_PER_SCAN = 64
 ITEMS_PER_EXISTS = 2048

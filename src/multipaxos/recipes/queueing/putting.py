@@ -8,10 +8,10 @@ the caller whose turn it is also sends the puts of those behind it.
 from copy import copy
 from dataclasses import dataclass
 
-from multipaxos.client.atomic.attempt import Addition, merge_additions
 from multipaxos.client.errors import UnknownOutcomeError
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, expect_result
+from multipaxos.objects.atomic.attempt import Addition, merge_additions
 from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
 

@@ -3,8 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from multipaxos.client.value import Store
-from multipaxos.machines.keyspace.lock_records import LAST_RUN_SUFFIX
+from multipaxos.machines.keyspace.recipe_formats import LAST_RUN_SUFFIX
 from multipaxos.recipes.scheduling.schedule_record import (
     LOCK_SUFFIX,
     RunOutcome,
@@ -12,6 +11,7 @@ from multipaxos.recipes.scheduling.schedule_record import (
     Timetable,
     parse_schedule_record,
 )
+from multipaxos.stores.store import Store
 
 OVERDUE_SECONDS = 60
 SCHEDULES_PER_REQUEST = 200

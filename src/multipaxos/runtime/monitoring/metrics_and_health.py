@@ -23,10 +23,10 @@ from multipaxos.runtime.monitoring.metrics import (
     Metrics,
     refusal_counts,
 )
-from multipaxos.runtime.node.health import disk_space_at
+from multipaxos.runtime.node.health.measurements import disk_space_at
+from multipaxos.runtime.node.health.status import stored_valkeys
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.operator_log import release
-from multipaxos.runtime.node.status import stored_valkeys
 from multipaxos.runtime.peers.receiving import DropReason
 from multipaxos.runtime.serving.back_end import ServerBackEnd
 from multipaxos.strategies.comparison import differing_peers

@@ -5,7 +5,7 @@ One server of the cluster: connects the consensus protocol to the disk, the peer
 together the replica and the driver.
 
 A server is reported as "cut off" if it cannot reach a majority, or stays behind its peers; see
-:mod:`.connectivity`.
+:mod:`.health.connectivity`.
 """
 
 import os
@@ -41,30 +41,30 @@ from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.pipelines import SCRIPT, TRANSACTION, LargeRequest, measure_if_large
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.runtime.driver import Driver, Observer
-from multipaxos.runtime.node import status
-from multipaxos.runtime.node.alarms import UNDECIDED_SECONDS, active_alarms
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.cluster_key_reloader import ClusterKeyReloader
-from multipaxos.runtime.node.connectivity import ConnectivityMonitor
 from multipaxos.runtime.node.copy_reporter import CopyReporter
-from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
-from multipaxos.runtime.node.internal_errors import InternalErrors
-from multipaxos.runtime.node.logins import Logins
-from multipaxos.runtime.node.old_versions import why_version_unserved
-from multipaxos.runtime.node.operator_log import OperatorLog
-from multipaxos.runtime.node.peer_commands import PeerCommands
-from multipaxos.runtime.node.quorum_loss import (
+from multipaxos.runtime.node.health import status
+from multipaxos.runtime.node.health.alarms import UNDECIDED_SECONDS, active_alarms
+from multipaxos.runtime.node.health.connectivity import ConnectivityMonitor
+from multipaxos.runtime.node.health.measurements import SLOW_SAVE_SECONDS, Health
+from multipaxos.runtime.node.health.quorum_loss import (
     QuorumLossCheck,
     RecoveryRefusedError,
     StillProbingError,
 )
+from multipaxos.runtime.node.health.status import ServerAddresses
+from multipaxos.runtime.node.internal_errors import InternalErrors
+from multipaxos.runtime.node.logins import Logins
+from multipaxos.runtime.node.operator_log import OperatorLog
+from multipaxos.runtime.node.reloading.cluster_key_reloader import ClusterKeyReloader
+from multipaxos.runtime.node.reloading.users_reloader import UsersReloader
 from multipaxos.runtime.node.removal_notifier import RemovalNotifier
 from multipaxos.runtime.node.removal_record import RemovalRecordFile
-from multipaxos.runtime.node.requests import ServerRequests
+from multipaxos.runtime.node.requests.old_versions import why_version_unserved
+from multipaxos.runtime.node.requests.peer_commands import PeerCommands
+from multipaxos.runtime.node.requests.submission import ServerRequests
 from multipaxos.runtime.node.run_ids import new_run_id, note_peer_run
 from multipaxos.runtime.node.slow_link_thread import SlowLinkThread
-from multipaxos.runtime.node.status import ServerAddresses
-from multipaxos.runtime.node.users_reloader import UsersReloader
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.address_book import PeerPosition
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults

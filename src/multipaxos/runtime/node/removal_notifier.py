@@ -13,7 +13,7 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import Config
 from multipaxos.configuration.former_servers import read_former_servers
 from multipaxos.front_end.requests.interface import NO_MAJORITY
-from multipaxos.runtime.node.connectivity import ConnectivityMonitor
+from multipaxos.runtime.node.health.connectivity import ConnectivityMonitor
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.receiving import DropReason
 from multipaxos.runtime.peers.removal_notices import build_notice, sign_notice

@@ -18,7 +18,7 @@ from multipaxos.machines.chunking import count_characters
 from multipaxos.machines.keyspace.cost import AbandonedError, abandonable_context
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.change_log import ChangeLog, attach_changes
-from multipaxos.runtime.node.timestamps import refresh_queued_timestamps
+from multipaxos.runtime.node.requests.timestamps import refresh_queued_timestamps
 from multipaxos.system.clock import thread_time
 from multipaxos.thresholds import INLINE_SECONDS_MAX, is_large_request
 

@@ -18,7 +18,7 @@ from multipaxos.machines.pipelines import measure_if_large, pack_script_effects,
 from multipaxos.machines.script_keyspace import UNMERGED_WRITES_MAX, ScriptKeyspace
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts.sizes import fits_message
-from multipaxos.runtime.node.quota_reserve import annotate_with_reserve, reserve_fraction
+from multipaxos.runtime.node.requests.quota_reserve import annotate_with_reserve, reserve_fraction
 from multipaxos.runtime.scripting.executions import ScriptExecution
 from multipaxos.system.memory import StateLimit
 

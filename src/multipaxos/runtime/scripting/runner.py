@@ -68,7 +68,7 @@ from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.pipelines import PIPELINE, PLACEHOLDER_COMMAND, SCRIPT
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.node.timestamps import refresh_queued_timestamps
+from multipaxos.runtime.node.requests.timestamps import refresh_queued_timestamps
 from multipaxos.runtime.scripting.effects import EffectsBuilder, effects_without_writes
 from multipaxos.runtime.scripting.executions import ScriptBatch, ScriptExecution
 from multipaxos.runtime.scripting.threads import ScriptThreads

@@ -35,9 +35,9 @@ from multipaxos.front_end.statistics import Statistics
 from multipaxos.machines.commands.publishing import can_publish, may_publish
 from multipaxos.machines.execution.pipelined import unwrap_machine
 from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.runtime.node.health.status import is_out_of_cluster
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.node.requests import ServerRequests
-from multipaxos.runtime.node.status import is_out_of_cluster
+from multipaxos.runtime.node.requests.submission import ServerRequests
 from multipaxos.runtime.scripting.scripts import ServerScripts
 from multipaxos.runtime.scripting.threads import ScriptThreads
 from multipaxos.runtime.serving.cluster_subscribers import ClusterSubscribers

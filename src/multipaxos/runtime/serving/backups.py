@@ -19,7 +19,7 @@ from multipaxos.machines.keyspace.databases import database_numbers, key_counts
 from multipaxos.machines.keyspace.flat_view import entry_count, flatten_databases
 from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import State
-from multipaxos.runtime.node.costly_reads import READ_BARRIER
+from multipaxos.runtime.node.requests.costly_reads import READ_BARRIER
 from multipaxos.runtime.serving.back_end import ServerBackEnd
 from multipaxos.runtime.storage.backup_file import (
     FORMAT,

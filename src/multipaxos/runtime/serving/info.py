@@ -15,8 +15,8 @@ from multipaxos.front_end.role import Role
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.keyspace.databases import key_counts
 from multipaxos.machines.keyspace.quota import MIB
+from multipaxos.runtime.node.health.status import database_sizes
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.node.status import database_sizes
 from multipaxos.runtime.serving.waiters import ServerWaiters
 from multipaxos.strategies.expiry import Expiring
 from multipaxos.system.clock import wall_microseconds

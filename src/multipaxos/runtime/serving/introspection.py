@@ -18,8 +18,8 @@ from multipaxos.front_end.requests.interface import NOT_A_MEMBER
 from multipaxos.front_end.rights import EVERY_KEY, Rights
 from multipaxos.machines.keyspace.databases import DATABASE_PREFIXES
 from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.node.health.quorum_loss import RecoveryRefusedError, StillProbingError
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.node.quorum_loss import RecoveryRefusedError, StillProbingError
 from multipaxos.runtime.ports import StorageError
 from multipaxos.server_status import ServerStatus
 

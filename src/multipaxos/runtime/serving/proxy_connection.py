@@ -70,7 +70,7 @@ from multipaxos.machines.pipelines import (
 )
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import bytes_of, value_from_bytes
-from multipaxos.runtime.node.old_versions import why_version_unserved
+from multipaxos.runtime.node.requests.old_versions import why_version_unserved
 from multipaxos.runtime.serving.back_end import ServerBackEnd
 from multipaxos.runtime.serving.proxy_blocked_clients import RemoteBlockedClients
 from multipaxos.runtime.serving.proxy_pubsub import ProxyPubSub

@@ -29,7 +29,7 @@ from multipaxos.front_end.requests.interface import OnOutcome
 from multipaxos.machines.declaring.command_parser import SYNTAX_ERROR
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node.change_log import ChangesMissingError
-from multipaxos.runtime.node.status import is_out_of_cluster
+from multipaxos.runtime.node.health.status import is_out_of_cluster
 from multipaxos.runtime.serving.back_end import ServerBackEnd
 from multipaxos.runtime.serving.backups import BackupSender
 from multipaxos.runtime.serving.introspection import (

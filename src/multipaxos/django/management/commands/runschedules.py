@@ -8,7 +8,8 @@ from contextlib import suppress
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand, CommandError
 
-from multipaxos.django import jobs, options
+from multipaxos.django import options
+from multipaxos.django.scheduling import jobs
 from multipaxos.django.stores import join_now
 from multipaxos.joining.settings import is_isolated
 

@@ -11,8 +11,8 @@ from django.core.management.commands import test
 from django.test.utils import get_runner
 
 from multipaxos.django.isolation import isolate
+from multipaxos.django.management.test_suite import IsolatedSuite
 from multipaxos.django.options import check_no_celery_urls
-from multipaxos.django.test_suite import IsolatedSuite
 from multipaxos.joining import settings as join_settings
 
 

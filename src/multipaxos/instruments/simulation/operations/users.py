@@ -11,7 +11,7 @@ from multipaxos.configuration.user_editions import edition_of, with_new_stamp
 from multipaxos.configuration.users import User, Users, format_users_file
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
-from multipaxos.runtime.node.users_reloader import UsersReloader
+from multipaxos.runtime.node.reloading.users_reloader import UsersReloader
 
 
 class UsersFiles:

@@ -7,14 +7,14 @@ from typing import Any
 
 from typing_extensions import override
 
-from multipaxos.client.atomic.attempt import is_in_atomic_function
-from multipaxos.client.atomic.requests import Send
-from multipaxos.client.atomic.runner import CommitBatch
 from multipaxos.client.errors import ClientError, NotReachableError, UnknownOutcomeError
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes import checker
 from multipaxos.instruments.simulation.recipes.transfers import SimulatedRunner
 from multipaxos.machines.state_machine import Command
+from multipaxos.objects.atomic.attempt import is_in_atomic_function
+from multipaxos.objects.atomic.requests import Send
+from multipaxos.objects.atomic.runner import CommitBatch
 from multipaxos.recipes import (
     AsyncConfiguration,
     AsyncCounter,

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from multipaxos.client.errors import ClientError
-from multipaxos.client.mapping import ReplicatedDict
 from multipaxos.instruments.simulation.recipes.checker import ATOMICITY, EXCLUSION, RecipeChecker
 from multipaxos.instruments.simulation.recipes.programs import ClientProgram
 from multipaxos.instruments.simulation.recipes.transfers import SimulatedStore
+from multipaxos.objects.replicated_dict import ReplicatedDict
 from multipaxos.recipes import Item
 from multipaxos.recipes.queueing.layout import QueueLayout, parse_record
 

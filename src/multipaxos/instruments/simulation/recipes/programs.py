@@ -1,13 +1,13 @@
 """A simulated application, with its clock, tasks and client, that uses our asyncio recipes."""
 
 import json
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Hashable
 from dataclasses import dataclass
 from functools import partial
 from math import inf
 from random import Random
 from types import coroutine
-from typing import Any
+from typing import Any, cast
 
 from typing_extensions import override
 
@@ -19,6 +19,7 @@ from multipaxos.instruments.simulation.recipes.change_feed import SimulatedChang
 from multipaxos.machines.pipelines import BATCH_SUBCOMMAND, pack_pipeline
 from multipaxos.recipes.execution.async_runner import AsyncRunner
 from multipaxos.recipes.execution.calls import JobFunction
+from multipaxos.recipes.execution.store_protocol import RecipeStore
 
 LATENCY_SECONDS = 0.003
 """The longest time that a message between a program and a server takes."""
@@ -114,6 +115,9 @@ class ClientProgram(AsyncRunner):
     """
 
     is_real = False
+    _servers_clock = None
+    _restarts_after_halt = False
+    _make_pool = None
 
     def __init__(
         self, feed: SimulatedChangeFeed, name: str, *, clock_rate: float, timeout_seconds: float
@@ -122,7 +126,7 @@ class ClientProgram(AsyncRunner):
         """The simulated cluster's changes to keys, which watches read."""
         self.time = feed.cluster.time
         self.rng = Random(f"{feed.cluster.seed}/{name}")
-        super().__init__(self)
+        super().__init__(cast("RecipeStore", self))  # It has only what simulated recipes use.
         self.name = name
         self.timeout_seconds = timeout_seconds
         self.tasks: dict[Task, None] = {}
@@ -271,6 +275,9 @@ class ClientProgram(AsyncRunner):
         if call.outcome is None or self.is_cut_off or not is_final:
             return Unknown(reason="no server answered in time")
         return call.outcome
+
+    def _locations(self) -> list[Hashable]:
+        return [id(self)]
 
     def watch(
         self, key: str | None, *, prefix: str | None, from_link: int, yield_missed: bool

@@ -134,7 +134,7 @@ class RecipeRun(RandomRun):
         Some writes may exceed the store's quota, by using extra space called the reserve. The
         context removes the reserve's minimum size, so the reserve is only as large as the quota.
         """
-        return patch_globals({"runtime.node.quota_reserve.RESERVE_MIB_MIN": 0})
+        return patch_globals({"runtime.node.requests.quota_reserve.RESERVE_MIB_MIN": 0})
 
     @override
     def _run_safety_phase(self) -> None:

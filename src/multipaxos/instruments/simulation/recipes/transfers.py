@@ -14,13 +14,13 @@ from typing import Any, NoReturn
 from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
-from multipaxos.client.atomic.async_runner import AsyncAtomicRunner
 from multipaxos.client.calls import Argument, Timeout, to_strings
 from multipaxos.client.errors import ClientError, UnknownOutcomeError
-from multipaxos.client.mapping import ReplicatedDict
-from multipaxos.client.methods import AsyncMethods
 from multipaxos.instruments.simulation.recipes.checker import ATOMICITY, RecipeChecker
 from multipaxos.instruments.simulation.recipes.programs import ClientProgram, Task, TaskSignal
+from multipaxos.objects.atomic.async_runner import AsyncAtomicRunner
+from multipaxos.objects.replicated_dict import ReplicatedDict
+from multipaxos.stores.methods import AsyncMethods
 
 BANK_PREFIX = "bank/"
 RECEIPTS_PREFIX = f"{BANK_PREFIX}receipts/"

@@ -17,7 +17,7 @@ from multipaxos.instruments.simulation.servers.chains import CheckedChain
 from multipaxos.loop.time_slices import TimeSlicer
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.requests import ServerRequests
+from multipaxos.runtime.node.requests.submission import ServerRequests
 
 
 @dataclass(kw_only=True, eq=False)

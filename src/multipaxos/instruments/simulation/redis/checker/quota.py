@@ -21,7 +21,7 @@ from multipaxos.machines.keyspace.injected_arguments import split_injected
 from multipaxos.machines.keyspace.quota import MIB, is_over_quota, measure_state
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import State
-from multipaxos.runtime.node.quota_reserve import RESERVE_MIB_MIN
+from multipaxos.runtime.node.requests.quota_reserve import RESERVE_MIB_MIN
 
 _EXEMPT_COMMANDS = {
     "CLAIM",  # The project's own command for taking an item from a work queue.
