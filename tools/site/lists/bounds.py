@@ -115,7 +115,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "The objects with [unknown fields](../objects.md#rolling-deployments) that a typed "
             "dict remembers: all that are still in use. It frees the others after reading about "
-            "<client.codecs.origin_registry.SWEEP_BYTES_MIN> more bytes of such values, or more if "
+            "<objects.codecs.origin_registry.SWEEP_BYTES_MIN> more bytes of such values, or more if "
             "many are in use."
         ),
     ],
@@ -199,7 +199,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "A reply to `multipaxos history`: <runtime.serving.introspection.HISTORY_COUNT_MAX> "
-            "links, and <runtime.node.status.HISTORY_BYTES_MAX> bytes."
+            "links, and <runtime.node.health.status.HISTORY_BYTES_MAX> bytes."
         ),
     ],
     "Scripts": [
