@@ -40,7 +40,7 @@ from benchmarks.rivals.system import (
     scratch_directory,
 )
 
-from multipaxos import ClientError, ReplicatedDict, Value, connect, join
+from multipaxos import ClientError, ReplicatedDict, Store, connect, join
 from multipaxos.instruments.cli.server_harness import free_ports
 from multipaxos.recipes import Lock, Schedule
 
@@ -204,7 +204,7 @@ def compare(directory: Path, seconds: float, runs: int) -> Iterator[Sequence[str
                 )
 
 
-def run_schedules(open_store: Callable[[], Value], due: int) -> tuple[list[float], int]:
+def run_schedules(open_store: Callable[[], Store], due: int) -> tuple[list[float], int]:
     """Return the delay of each job that ran in this process, and how many other calls failed."""
     delays = []
     failures = 0

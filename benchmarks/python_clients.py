@@ -41,7 +41,7 @@ from benchmarks.rivals.system import (
 )
 from benchmarks.rivals.zookeeper import ZooKeeper
 
-from multipaxos import AsyncValue, ReplicatedDict, connect_async, join_async, redis_url
+from multipaxos import AsyncStore, ReplicatedDict, connect_async, join_async, redis_url
 from multipaxos.instruments.cli.server_harness import free_ports
 from multipaxos.recipes import AsyncLock
 
@@ -64,7 +64,7 @@ class Caller(NamedTuple):
     change: Callable[[], Any]
 
 
-def our_caller(store: AsyncValue, number: int) -> Caller:
+def our_caller(store: AsyncStore, number: int) -> Caller:
     """Return the calls of our client."""
     key = f"key{number}"
     lock = AsyncLock(store, key=f"lock{number}")
@@ -147,7 +147,7 @@ async def open_ours(directory: Path, stack: AsyncExitStack) -> Callable[[int], C
     return partial(our_caller, await stack.enter_async_context(connect_async(addresses)))
 
 
-async def joined_store(directory: Path, stack: AsyncExitStack, **settings: bool) -> AsyncValue:
+async def joined_store(directory: Path, stack: AsyncExitStack, **settings: bool) -> AsyncStore:
     """Start three servers with ``join``, and return a follower's store. They exit after it."""
     peers = [f"{LOOPBACK}:{port}" for port in free_ports(3, socket.SOCK_STREAM)]
     join = partial(join_async, peers, secret=secrets.token_hex(), timeout_seconds=START_SECONDS_MAX)

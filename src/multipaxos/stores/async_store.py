@@ -174,9 +174,6 @@ class AsyncStore(NetworkStore, AsyncMethods):
         await self.close()
 
 
-AsyncValue = AsyncStore
-"""Another name for :class:`AsyncStore`."""
-
 # Python's errors about wrong arguments would otherwise name the internal base classes.
 for _name, _method in getmembers(AsyncStore, isfunction):
     if not _name.startswith("_"):

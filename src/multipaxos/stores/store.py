@@ -169,7 +169,3 @@ class Store(NetworkStore, BlockingMethods):
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-
-Value = Store
-"""Another name for :class:`Store`."""

@@ -2,7 +2,7 @@
 Generates load in each replica during the container tests.
 
 A writer thread increments its own counter, and reports each call to scripts/collect.py over UDP.
-``join`` forms a cluster with the other replicas. Like ``connect``, it returns a client (``Value``).
+``join`` forms a cluster with the other replicas. Like ``connect``, it returns a client (``Store``).
 """
 
 import importlib
@@ -21,7 +21,7 @@ from fastapi import FastAPI
 from typing_extensions import override
 
 from multipaxos import connect, join
-from multipaxos.stores.store import Value
+from multipaxos.stores.store import Store
 
 COLLECTOR = ("192.0.2.1", 9999)
 PAUSE_SECONDS = 0.2
@@ -62,7 +62,7 @@ def write(increment: Callable[[str], int], pause_seconds: float = PAUSE_SECONDS)
         time.sleep(pause_seconds)
 
 
-def with_writer(app: FastAPI, store: Value) -> FastAPI:
+def with_writer(app: FastAPI, store: Store) -> FastAPI:
     """Start to write to *store*, and let *app* show all counters."""
     ReportingHandler.install()
     threading.Thread(target=write, args=(store.increment,), daemon=True).start()

@@ -11,7 +11,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from multipaxos import Value, redis_url
+from multipaxos import Store, redis_url
 from multipaxos.recipes import Lock
 
 TIMEOUT_SECONDS = 5
@@ -32,7 +32,7 @@ class Client(Protocol):
 class StoreClient:
     """Uses the store that ``join`` has returned."""
 
-    def __init__(self, store: Value) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
 
     def write(self, key: str, value: str) -> None:
@@ -47,7 +47,7 @@ class StoreClient:
 class LockHolder:
     """Holds one lock for the whole run, and writes while it holds the lock."""
 
-    def __init__(self, store: Value) -> None:
+    def __init__(self, store: Store) -> None:
         self._client = StoreClient(store)
         self._lock = Lock(store, key="lock")
         self._with_block = ExitStack()
@@ -102,7 +102,7 @@ class RedisClient:
         return list(self._redis.mget(keys))
 
 
-def _django_clients(_store: Value) -> Sequence[Client]:
+def _django_clients(_store: Store) -> Sequence[Client]:
     import_module("django.conf").settings.configure(
         SECRET_KEY=os.environ["MULTIPAXOS_SECRET"],
         INSTALLED_APPS=["multipaxos.django"],
@@ -113,19 +113,19 @@ def _django_clients(_store: Value) -> Sequence[Client]:
     return [DjangoClient() for _ in range(4)]
 
 
-def _proxy_clients(store: Value) -> Sequence[Client]:
+def _proxy_clients(store: Store) -> Sequence[Client]:
     url = redis_url(store)
     return [RedisClient(url) for _ in range(64)]
 
 
-def _direct_clients(_store: Value) -> Sequence[Client]:
+def _direct_clients(_store: Store) -> Sequence[Client]:
     directory = Path(os.environ["MULTIPAXOS_STATE_DIR"])
     tls = {"ssl_ca_certs": directory / "ca.pem", "ssl_certfile": directory / "replica.pem"}
     hosts = os.environ["MULTIPAXOS_PEERS"].split(",")
     return [RedisClient(f"rediss://{host}:{CLIENT_PORT}/2", **tls) for host in 2 * hosts]
 
 
-CLIENTS: dict[str, Callable[[Value], Sequence[Client]]] = {
+CLIENTS: dict[str, Callable[[Store], Sequence[Client]]] = {
     "store": lambda store: [StoreClient(store) for _ in range(4)],
     "lock": lambda store: [LockHolder(store)],
     "django": _django_clients,
