@@ -32,7 +32,7 @@ def test_a_password_with_a_trailing_space_works_in_both_forms(tmp_path: Path) ->
     try:
         cluster.start("C")
 
-        for password in (config.client_password, "secret ", "secret"):
+        for password in (config.client_password, "secret ", "secret", "secret\n"):
             assert can_log_in("C", password)
         assert not can_log_in("C", "secre")
         address = config.server("C").client

@@ -10,7 +10,7 @@ from hmac import compare_digest
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import Config
-from multipaxos.configuration.password import whitespace_variants
+from multipaxos.configuration.password import without_padding
 from multipaxos.configuration.password_hash import verify_password
 from multipaxos.configuration.users import DEFAULT_USER, User, Users, changes_between, users_digest
 from multipaxos.front_end.login_throttle import (
@@ -64,9 +64,7 @@ class Logins:
         """How many wrong passwords were offered."""
         self.on_revoked: Callable[[], None] = lambda: None
         """Called after the users have changed, so that revoked connections can close."""
-        self._shared_passwords: list[bytes] = []
-        if password is not None:
-            self._shared_passwords = [*map(str.encode, whitespace_variants(password))]
+        self._shared_password = None if password is None else without_padding(password.encode())
         self._reactor = reactor
         self._log = log
         self._logins: dict[tuple[str, AuthMethod], Login] = {}
@@ -101,7 +99,7 @@ class Logins:
         source = " from the chain" if is_from_chain else ""
         text = "; ".join([f"loaded the users' file {self.digest}{source}", *changes])
         self._log.info_event("users", text, digest=self.digest)
-        if self._shared_passwords and DEFAULT_USER in users:
+        if self._shared_password is not None and DEFAULT_USER in users:
             warning = f"ignores the user {DEFAULT_USER} while it has a client_password_file"
             self._log.warning_event("users", warning, digest=self.digest)
         for key, login in tuple(self._logins.items()):
@@ -167,8 +165,9 @@ class Logins:
         return self._logins.setdefault((name, credential), Login(name, rights, credential))
 
     def _look_up_rights(self, name: str, credential: AuthMethod) -> Rights:
-        needs_no_password = self.users is None and not self._shared_passwords
-        if name == DEFAULT_USER and (needs_no_password or self._shared_passwords):
+        has_shared_password = self._shared_password is not None
+        needs_no_password = self.users is None and not has_shared_password
+        if name == DEFAULT_USER and (needs_no_password or has_shared_password):
             required = NO_AUTH_REQUIRED if needs_no_password else SHARED_PASSWORD
             return ALL_RIGHTS if credential == required else NO_RIGHTS
         match credential, (self.users or {}).get(name):
@@ -191,8 +190,10 @@ class Logins:
 
     def _matching_credential(self, attempt: LoginAttempt) -> AuthMethod:
         """Return the credential that the password is known to match, or NO_AUTH_REQUIRED."""
-        if attempt.user == DEFAULT_USER and any(
-            compare_digest(attempt.password, password) for password in self._shared_passwords
+        if (
+            attempt.user == DEFAULT_USER
+            and self._shared_password is not None
+            and compare_digest(without_padding(attempt.password), self._shared_password)
         ):
             return SHARED_PASSWORD
         quick_digest = self._quick_digest(attempt)
