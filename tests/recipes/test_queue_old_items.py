@@ -27,46 +27,25 @@ def test_old_items_count_come_first_and_leave_no_keys(simulation, has_first):
     assert simulation.call("KEYS", "*") == ()
 
 
-def test_an_item_is_left_alone_until_its_old_worker_has_lost_it(simulation):
-    store_old_items(simulation, {1: "held", 5000: "free"})
-    simulation.call("SET", "q/worker/1", "an old worker", "PX", "3000")
-    held_until = simulation.now + 2.9
+def test_a_long_gap_between_old_items_takes_few_requests(simulation):
+    store_old_items(simulation, {1: "a", 5000: "b"})
     queue = new_queue(simulation)
 
     with simulation.record_commands() as requests:
-        assert drain(simulation, queue) == ["free"]
+        assert drain(simulation, queue) == ["a", "b"]
 
     assert len(requests) < 250
-    item = take(simulation, queue, 4)
-    assert (item.number, item.text) == (1, "held")
-    assert simulation.now > held_until
 
 
-def test_an_item_that_an_old_worker_claims_meanwhile_is_not_moved(simulation, monkeypatch):
-    store_old_items(simulation, {1: "a"})
-    queue = new_queue(simulation)
-    execute = queue.store.execute
+def test_two_workers_do_not_both_move_an_item(simulation):
+    store_old_items(simulation, {1: "a", 2: "b"})
+    queues = [new_queue(simulation), new_queue(simulation)]
 
-    async def execute_after_old_worker(*command, **options):
-        if "LPUSH" in command:
-            await execute("SET", "q/worker/1", "an old worker")
-        return await execute(*command, **options)
-
-    monkeypatch.setattr(queue.store, "execute", execute_after_old_worker)
-
-    assert take(simulation, queue) is None
-    assert simulation.call("GET", "q/item/1") == "a"
-
-
-def test_an_idle_worker_gets_what_an_old_process_puts(simulation):
-    queue = new_queue(simulation)
-    call = simulation.start(queue.store, queue.take)
+    calls = [simulation.start(queue.store, queue.take) for queue in queues]
     simulation.wait(1)
 
-    store_old_items(simulation, {30: "a"})
-    simulation.wait(0.2)
-
-    assert call.result.text == "a"
+    assert sorted(call.result.text for call in calls) == ["a", "b"]
+    assert simulation.run(queues[0].store, queues[0].length) == 2
 
 
 def test_old_items_are_done_in_a_full_store(simulation):

@@ -83,7 +83,7 @@ def test_the_items_of_the_last_release_are_shown(store, run_cli):
     listing = run_cli("old/")
 
     assert len(listing.stdout.splitlines()) == 2
-    assert cells(listing, 1) == ["old/q", "2", "0", "1", "0", "unknown"]
+    assert cells(listing, 1) == ["old/q", "3", "0", "0", "0", "unknown"]
 
 
 def test_a_failed_item_is_shown_as_text_and_fails_the_check(store, run_cli):

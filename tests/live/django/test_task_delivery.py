@@ -250,7 +250,7 @@ def test_an_idle_worker_keeps_its_connection(project):
 
 
 def test_a_task_in_kombus_own_records_returns_only_after_kombus_timeout(project):
-    """A worker of release 0.14.0 keeps such records."""
+    """Any consumer but a worker keeps such records, and release 0.14.0 may have stored some."""
     project.send("""
 late.delay("overdue"), late.delay("held")
 with app.connection() as connection:

@@ -19,7 +19,7 @@ from multipaxos.recipes.execution.calls import RecipeCall, is_refusal
 from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet, OnLost
 from multipaxos.recipes.leasing.wait_queue import Blocked, ChangeWaiter
 from multipaxos.recipes.queueing.layout import ClaimName, QueueLayout
-from multipaxos.recipes.queueing.old_items import OldItems
+from multipaxos.recipes.queueing.old_items import OldItems, has_old_items
 
 CLAIM_ITEMS_MAX = 64
 """The most items that one write takes."""
@@ -107,17 +107,18 @@ class Claimer:
         for name, lease_value in lease_values.items():
             if lease_value is None and self._may_take_over(name):
                 return await self._take_over(name, count, call)
-        old_count, old_values = await old_items.adopt(old_bounds, count, self._runner.new_id())
-        self._waiting_count += old_count
+        is_migrating = has_old_items(old_bounds)
+        if is_migrating:
+            self._waiting_count += await old_items.adopt(old_bounds, count, self._runner.new_id())
         if self._waiting_count:
-            if old_values is not None and self._next_due_ms > self._now_ms():
+            if not is_migrating and self._next_due_ms > self._now_ms():
                 self._next_survey_at = self._runner.now() + SURVEY_INTERVAL_SECONDS
             return await self.claim_waiting_items(count, call)
-        if old_values is None:
-            return Blocked()
+        if is_migrating:
+            return Blocked()  # Look again at once.
         lease_keys = (layout.lease(name.serialized) for name in lease_values)
         observed_leases = dict(zip(lease_keys, lease_values.values(), strict=True))
-        return Blocked(link, {layout.wake: None} | observed_leases | old_values)
+        return Blocked(link, {layout.wake: None} | observed_leases)
 
     async def _promote_due_items(self, call: RecipeCall) -> int:
         """Move some delayed items that are due to the waiting list; return their number."""

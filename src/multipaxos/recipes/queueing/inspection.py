@@ -90,7 +90,6 @@ class QueueInspector:
         call = self._store.call
         now_ms = int(1000 * now)
         running, abandoned, due_times_ms = self._read_claims()
-        old_waiting, old_running = self._count_old_items()
         due = call("ZCOUNT", layout.delayed, "-inf", now_ms)
         first_due = call(
             "ZRANGEBYSCORE", layout.delayed, "-inf", now_ms, "WITHSCORES", "LIMIT", 0, 1
@@ -99,9 +98,9 @@ class QueueInspector:
         due_times_ms += self._due_times_at_front(layout.waiting)
         return QueueStatus(
             key=layout.key,
-            waiting=call("LLEN", layout.waiting) + due + abandoned + old_waiting,
+            waiting=call("LLEN", layout.waiting) + due + abandoned + self._count_old_items(),
             delayed=call("ZCOUNT", layout.delayed, f"({now_ms}", "+inf"),
-            running=running + old_running,
+            running=running,
             failed=call("ZCARD", layout.failed),
             oldest_seconds=max(0, now_ms - min(due_times_ms)) / 1000 if due_times_ms else None,
             failed_items=[*self._read_failed_items(failed_items_max)],
@@ -175,12 +174,11 @@ class QueueInspector:
                     running += length
         return running, abandoned, due_times_ms
 
-    def _count_old_items(self) -> tuple[int, int]:
+    def _count_old_items(self) -> int:
         with self._new_call() as call:
             old_items = OldItems(self._layout, call)
             bounds = run_blocking(call.execute(*old_items.bounds_read)).result
-            held = run_blocking(old_items.count_held(bounds))
-            return max(0, run_blocking(old_items.count(bounds)) - held), held
+            return run_blocking(old_items.count(bounds))
 
     def _due_times_at_front(self, key: str) -> list[float]:
         records = map(parse_record, self._store.call("LRANGE", key, 0, FRONT_ITEMS - 1))

@@ -1,14 +1,14 @@
 """
-Migrates the items that release 0.14.0 or an earlier one has stored, and may still be storing.
+Migrates the items that release 0.14.0 or an earlier one has stored.
 
-There, item n is the string ``<key>/item/<n>``, and its worker holds ``<key>/worker/<n>``.
-``<key>/last`` has the newest number, and all items below ``<key>/first`` are done.
+There, item n is the string ``<key>/item/<n>``. ``<key>/last`` has the newest number, and all items
+below ``<key>/first`` are done. The programs of those releases must have stopped.
 
 Old items are older than the waiting ones, so they move to the front of the waiting list. A worker
 moves only as many as it is about to claim, which keeps them in order.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import compress
 from typing import TypeAlias
 
@@ -37,66 +37,44 @@ class OldItems:
 
     async def count(self, bounds: Bounds) -> int:
         """Return the number of old items that are not done."""
-        return await self._count_keys(self._item_key, _numbers(bounds))
+        blocks = _split(_numbers(bounds), ITEMS_PER_EXISTS)
+        return sum([await self._count_items(block) for block in blocks])
 
-    async def count_held(self, bounds: Bounds) -> int:
-        """Return the number of items that old workers hold."""
-        return await self._count_keys(self._worker_key, _numbers(bounds))
-
-    async def adopt(
-        self, bounds: Bounds, count: int, unique_id: str
-    ) -> tuple[int, dict[str, str | None] | None]:
-        """
-        Move up to *count* items that no old worker holds to the waiting list; return their number.
-
-        Also return the values that must change before more can be moved; None if none must.
-        """
+    async def adopt(self, bounds: Bounds, count: int, unique_id: str) -> int:
+        """Move up to *count* items to the waiting list, and return their number."""
         first, last = bounds
-        if last is None:
-            return 0, {self._last_key: None}
         _, front = await self._call.execute("LINDEX", self._layout.waiting, "0")
         if front is not None and parse_record(front).due_ms == 0:
-            return 0, None  # An older item has been moved already.
-        held, free = await self._scan(_numbers(bounds), count)
-        if free:
-            head = min([*held, max(free) + 1])
-            return await self._move(free, first, str(head), unique_id), None
-        if held:
-            workers = {self._worker_key(number): worker for number, worker in held.items()}
-            return 0, {self._last_key: last, **workers}
+            return 0  # An older item has been moved already.
+        if numbers := await self._first_numbers(_numbers(bounds), count):
+            return await self._move(numbers, first, unique_id)
         bound_values = {self._first_key: first, self._last_key: last}
         token_key = f"{self._layout.key}/token"
         await self._call.transact(bound_values, ("DEL", *bound_values, token_key))
-        return 0, None
+        return 0
 
-    async def _scan(self, numbers: range, count: int) -> tuple[dict[int, str], list[int]]:
-        """Return the workers of the held items, and the numbers of the first *count* free items."""
-        held: dict[int, str] = {}
-        free: list[int] = []
+    async def _first_numbers(self, numbers: range, count: int) -> list[int]:
+        """Return the first *count* of *numbers* whose items exist."""
+        found: list[int] = []
         for block in _split(numbers, ITEMS_PER_EXISTS):
-            if not await self._count_keys(self._item_key, block):
+            if not await self._count_items(block):
                 continue
             for chunk in _split(block, ITEMS_PER_SCAN):
-                _, (workers, *exist) = await self._call.read_all(
-                    ("MGET", *map(self._worker_key, chunk)),
-                    *(("EXISTS", self._item_key(number)) for number in chunk),
-                )
-                for number, worker in compress(zip(chunk, workers, strict=True), exist):
-                    if worker is None:
-                        free.append(number)
-                    else:
-                        held[number] = worker
-                    if len(free) == count:
-                        return held, free
-        return held, free
+                reads = (("EXISTS", self._item_key(number)) for number in chunk)
+                _, exist = await self._call.read_all(*reads)
+                found += compress(chunk, exist)
+                if len(found) >= count:
+                    return found[:count]
+        return found
 
-    async def _move(self, numbers: list[int], first: str | None, head: str, unique_id: str) -> int:
+    async def _move(self, numbers: list[int], first: str | None, unique_id: str) -> int:
+        head = str(numbers[-1] + 1)
         item_keys = [*map(self._item_key, numbers)]
         _, texts = await self._call.read_all(*(("GET", key) for key in item_keys))
         items = zip(numbers, texts, strict=True)
         records = [Record(number, 0, 0, 0, text).serialized for number, text in items]
         reply = await self._call.transact(
-            dict.fromkeys(map(self._worker_key, numbers)),
+            {},
             ("DEL", *item_keys),
             ("LPUSH", self._layout.waiting, *reversed(records)),
             ("CAS", self._first_key, first, head) if first else ("SETNX", self._first_key, head),
@@ -105,17 +83,18 @@ class OldItems:
         )
         return 0 if reply.result is None else len(numbers)
 
-    async def _count_keys(self, key_of: Callable[[int], str], numbers: range) -> int:
-        count = 0
-        for block in _split(numbers, ITEMS_PER_EXISTS):
-            count += (await self._call.execute("EXISTS", *map(key_of, block))).result
-        return count
+    async def _count_items(self, numbers: range) -> int:
+        _, count = await self._call.execute("EXISTS", *map(self._item_key, numbers))
+        return int(count)
 
     def _item_key(self, number: int) -> str:
         return f"{self._layout.key}/item/{number}"
 
-    def _worker_key(self, number: int) -> str:
-        return f"{self._layout.key}/worker/{number}"
+
+def has_old_items(bounds: Bounds) -> bool:
+    """Return whether a queue with these *bounds* may still have old items."""
+    _, last = bounds
+    return last is not None
 
 
 def find_old_queues(store: Store, prefix: str) -> Iterator[str]:
