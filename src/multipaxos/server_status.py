@@ -137,8 +137,8 @@ class ServerStatus:
 
     @property
     def is_too_old(self) -> bool:
-        """Whether the server runs 0.9.0 or earlier. The oldest do not report their release."""
-        return not self.release or re.match(r"0\.\d\.", self.release) is not None
+        """Whether today's servers refuse this one. The oldest do not report their release."""
+        return not self.release or re.match(r"0\.(\d|1[0-4])\.", self.release) is not None
 
     @property
     def holds_lease(self) -> bool:

@@ -42,7 +42,7 @@ def fake_statuses(members: str, serving: str, **overrides: object) -> StatusResp
         "members": [{"uid": uid, "votes": True} for uid in members],
     }
     # "state" names the state machine: the built-in "register", or a user's "module:Class".
-    machine = {"state": "register", "rules": {"machine_version": 11}, "release": "0.14.0"}
+    machine = {"state": "register", "rules": {"machine_version": 11}, "release": "0.15.0"}
     status: dict[str, Any] = {**chain, **machine, "phase": "serving", **overrides}
     uids = dict.fromkeys("ABC" + members)
     return typed({uid: status if uid in serving else NotReachableError("silent") for uid in uids})
@@ -158,6 +158,7 @@ def test_servers_restart_last_and_only_if_a_quorum_remains(
         ({"rules": {"machine_version": 10}}, "First run 'multipaxos upgrade finish'"),
         ({"rules": {"machine_version": 10}, "release": "0.9.0"}, "Stop all servers"),
         ({"rules": {"machine_version": 1}, "release": "0.9.0", "state": "a:B"}, "Stop all servers"),
+        ({"release": "0.14.0"}, "Stop all servers"),
         ({"rules": {"machine_version": 1}, "state": "a:B"}, ""),
     ],
 )

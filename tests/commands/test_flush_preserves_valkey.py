@@ -1,7 +1,6 @@
 """FLUSHDB and FLUSHALL delete an application's keys, but preserve a stored Valkey."""
 
 from random import Random
-from typing import cast
 
 import pytest
 from harness.virtual.cluster import Cluster
@@ -19,7 +18,6 @@ from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.quota import measure_state
 from multipaxos.machines.maps import Map
 from multipaxos.machines.pipelines import pack_pipeline
-from multipaxos.machines.script_keyspace import ScriptKeyspace
 from multipaxos.valkey.stored_format import LogHead, encode_head
 
 LOG_HEAD = encode_head(LogHead()).decode()
@@ -47,15 +45,6 @@ def test_flush_preserves_the_keys_of_a_stored_valkey(flush: str, database: int) 
     wait_for_converged_state(cluster)
 
 
-def test_a_script_does_not_flush_a_stored_valkey_in_version_9() -> None:
-    """A peer of release 0.14.0 serves that version, and forwards its scripts to the master."""
-    machine = cast("Dictionary", Dictionary().of_version(9))
-    keyspace = ScriptKeyspace(machine, measure_state(Map(VALKEY_KEYS)))
-
-    assert "multipaxos upgrade finish" in str(keyspace.apply(("FLUSHDB",)))
-    assert keyspace.writes == []
-
-
 def test_flush_preserves_the_deletion_notice() -> None:
     """Without the notice, the deleted Valkey would silently start again as a new, empty store."""
     state = Map({"valkey/v/erased": f"{7:020} advice"})
@@ -66,7 +55,6 @@ def test_flush_preserves_the_deletion_notice() -> None:
 def test_flush_in_version_9_still_deletes_a_stored_valkey() -> None:
     """A released version must never change its behavior."""
     assert Dictionary().of_version(9).apply(Map(VALKEY_KEYS), ("FLUSHDB",))[0] == Map()
-    assert not Dictionary().erases_valkey(measure_state(Map(VALKEY_KEYS)), [("FLUSHDB",)])
 
 
 def test_flush_cost_does_not_grow_with_the_valkey_log() -> None:

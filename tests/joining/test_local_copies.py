@@ -202,7 +202,7 @@ OLD = {"members": status()["members"]}
         (status("ab"), status("ab"), SILENT, None),
         (status("ab"), status("ab"), OLD, None),
         (status("bc"), status("bc"), status("bc"), "this replica is no voter"),
-        (status(), SILENT, OLD, "server c runs a release before 0.14.0"),
+        (status(), SILENT, OLD, "server c does not support local copies"),
         (status(), SILENT, status(), "server b does not answer"),
         (SILENT, status(), status(), "server a does not answer"),
         (status() | {"members": None}, status(), status(), "its server has not joined"),

@@ -13,6 +13,7 @@ from multipaxos.cli.status import format_statuses
 from multipaxos.health.alarms import lost_majority_advice
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.version_gates import NEWEST_VERSION
+from multipaxos.runtime.peers.old_peers import new_run_id
 
 CURE = "multipaxos upgrade finish"
 
@@ -89,13 +90,6 @@ def test_status_shows_a_held_cluster_as_waiting_and_advises_no_recovery() -> Non
     assert lost_majority_advice(statuses) == "'multipaxos upgrade' names the next step."
 
 
-@pytest.mark.parametrize("version", [3, NEWEST_VERSION])
-def test_a_silent_peer_may_be_old_only_if_the_chain_is(version: int) -> None:
-    advice = Cluster(version=version).server.firewall_advice("B")
-
-    assert ("upgrade them together" in advice) == (version == 3)
-
-
 def test_the_client_library_may_retry_until_the_switch() -> None:
     (outcome,) = submit(Cluster(version=10), "A", "SET", "key", "value")
 
@@ -136,21 +130,38 @@ def test_a_custom_machine_is_served_at_its_own_version() -> None:
     assert (cluster.ask("SET key value"), cluster.ask("GET key")) == ("OK", "value")
 
 
-@pytest.mark.parametrize("release", [0, 2, 10])
-def test_a_peer_of_an_old_release_is_refused_until_it_is_upgraded(release: int) -> None:
+@pytest.mark.parametrize("release, save_count", [(0, None), (10, None), (11, ("b", "0af3", 7))])
+def test_a_peer_of_an_old_release_is_refused_until_it_is_upgraded(
+    release: int, save_count: Any
+) -> None:
     server = MessengerHarness()
     warnings: list[str] = []
-    server.messenger.on_old_peer = warnings.append
+    server.messenger.old_peers.on_found = warnings.append
 
     for _ in range(2):
-        server.receive(envelope_to_a(WhereAreYou(birth="b", release=release)))
+        server.receive(
+            envelope_to_a(WhereAreYou(birth="b", release=release), save_count=save_count)
+        )
         server.receive(envelope_to_a())
 
     assert (server.received, len(server.dropped)) == ([], 4)
     (warning,) = warnings
-    assert warning.startswith("B runs release 0.9.0 or earlier")
+    assert warning.startswith("B runs release 0.14.0 or earlier")
     assert warning.endswith("stop all servers, proxies and programs, and upgrade them together")
 
-    server.receive(envelope_to_a(WhereAreYou(birth="b", release=CURRENT_RELEASE)))
+    probe = WhereAreYou(birth="b", release=CURRENT_RELEASE)
+    server.receive(envelope_to_a(probe, save_count=("b", new_run_id(), 8)))
     server.receive(envelope_to_a())
     assert len(server.received) == 2
+
+
+def test_a_peer_of_release_0_14_is_refused_from_its_first_message_on() -> None:
+    server = MessengerHarness()
+
+    server.receive(envelope_to_a(save_count=("b", "0af3", 7)))
+
+    assert (server.received, len(server.dropped)) == ([], 1)
+
+
+def test_the_run_id_has_the_prefix_by_which_release_0_15_knows_a_new_peer() -> None:
+    assert new_run_id().startswith("v")

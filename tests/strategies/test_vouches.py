@@ -320,19 +320,6 @@ def test_a_round_ends_with_a_change_of_the_charter() -> None:
 # -- servers that differ ---------------------------------------------------------------------------
 
 
-def test_beside_a_server_of_the_last_release_nobody_sends_a_vouch() -> None:
-    cluster, master = cluster_with_value()
-    follower, old = other_uids(cluster, master)
-    for uid in (master, follower):
-        replica_of(cluster, uid).peers_without_vouches = frozenset({old})
-    since = cluster.time.now
-
-    round_trips = [finish(cluster, cluster.submit(uid, GET)) for uid in (master, follower)]
-
-    assert round_trips == [1, 1]
-    assert not message_counts(cluster, since=since).keys() & {"AskVouch", "Vouch"}
-
-
 @pytest.mark.parametrize(
     "spec, is_local",
     [

@@ -26,8 +26,6 @@ class LeaderHooks(RequestQueue):
         """The timer that runs while this server may serve reads locally; None if it may not."""
         self.renewed_at = 0.0
         """When this server last took part in a lease renewal by heartbeat."""
-        self.peers_without_vouches: frozenset[PeerID] = frozenset()
-        """The servers that run release 0.14.0 or earlier. The runtime sets it."""
         self._no_promise_since = self.instance
         """This server has made no promise in any finished instance from this link on."""
 
@@ -101,12 +99,8 @@ class LeaderHooks(RequestQueue):
 
     @property
     def uses_vouches(self) -> bool:
-        """Whether vouches confirm reads: the chain lists its members, and they all can vouch."""
-        return (
-            not self.settings.lease_reads
-            and self.snapshot.charter is not None
-            and self.peers_without_vouches.isdisjoint(self.peers)
-        )
+        """Whether vouches confirm reads: that takes a chain which lists its members."""
+        return not self.settings.lease_reads and self.snapshot.charter is not None
 
     @property
     def _has_promised_in_instance(self) -> bool:

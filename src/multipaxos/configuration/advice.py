@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 REMOVE_COMMAND = "del" if sys.platform == "win32" else "rm"
 JOIN_CLUSTER_NAME = "joined"
 """The name of clusters that programs embed with ``multipaxos.join()``, without options or files."""
+TOO_OLD_RELEASES = "release 0.14.0 or earlier"
 UPGRADE_TOGETHER = "stop all servers, proxies and programs, and upgrade them together"
 
 _COMMAND = re.compile(

@@ -107,10 +107,8 @@ class JoinSettings:
     @classmethod
     def from_launch_config(cls, directory: Path, launch_config: Mapping[str, Any]) -> Self:
         """Return the settings that the application has sent to its background process."""
-        # A process of release 0.10.0 sends neither "metrics" nor "tuning", and may still run after
-        # an upgrade.
         metrics = None
-        if launch_config.get("metrics"):
+        if launch_config["metrics"]:
             metrics = Address(**launch_config["metrics"])
         return cls(
             entries=tuple(Entry(*fields) for fields in launch_config["entries"]),
@@ -118,7 +116,8 @@ class JoinSettings:
             secrets=tuple(launch_config["secrets"]),
             directory=directory,
             metrics=metrics,
-            tuning=launch_config.get("tuning", {}),
+            tuning=launch_config["tuning"],
+            # A process of 0.15.0 does not send this, and may still run after an upgrade.
             founding_permission=launch_config.get("new_cluster", ""),
         )
 

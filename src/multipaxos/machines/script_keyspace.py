@@ -31,7 +31,6 @@ from multipaxos.machines.keyspace.entries import Entries, Entry, Expiry, TimeToL
 from multipaxos.machines.keyspace.injected_arguments import split_size_limit
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.quota import SizedState
-from multipaxos.machines.keyspace.valkey_index import FLUSH_WOULD_ERASE_VALKEY
 from multipaxos.machines.maps import root_nodes
 from multipaxos.machines.packed_text import StoredText
 from multipaxos.machines.state_machine import Command, Failure, Result, State
@@ -100,11 +99,6 @@ class ScriptKeyspace(Keyspace):
         """Run *command*, and return its result."""
         machine = self.machine
         cost_before = self.total_cost
-        # A peer of release 0.14.0 still serves old versions, and forwards its scripts. In those
-        # versions, a flush would erase the data that Valkey servers persist in this cluster.
-        is_flush_safe = self.encoding.flush_preserves_valkeys
-        if not is_flush_safe and machine.erases_valkey(self.before, [command]):
-            return Failure(f"ERR {FLUSH_WOULD_ERASE_VALKEY}")
         self.memory_bytes = 0
         result = machine.run_command(self, command)
         if command[0] in STORAGE_DEPENDENT_READS and self.writes:

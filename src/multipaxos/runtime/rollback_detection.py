@@ -22,7 +22,7 @@ the rollback for good.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import replace
 from math import inf
 from typing import TypeAlias
@@ -68,8 +68,6 @@ class RollbackDetector:
         self._saves = saves
         self._startup_link = replica.instance
         self.wait_seconds = wait_seconds
-        self.on_peer_run: Callable[[PeerID, str], None] = lambda *_: None
-        """Called with a peer and its run id, at the first count from each of its processes."""
         self.save_count = None if replica.memoryless else (replica.birth, run_id, saves)
         """The :data:`SaveCount` to attach to outgoing messages; None if the server has no state."""
         # If the stored state holds no votes (the replica is `memoryless`), `save_count` is None.
@@ -131,7 +129,6 @@ class RollbackDetector:
                 run_id = count[:2]
                 if run_id not in peer_counts:
                     peer_counts[run_id] = count
-                    self.on_peer_run(envelope.sender, count[1])
                     if len(peer_counts) > PROCESS_RUNS_MAX:
                         del peer_counts[next(iter(peer_counts))]
                 elif count > peer_counts[run_id]:

@@ -41,6 +41,7 @@ RELEASE_0_9_COMMIT = "418bc40b"
 RELEASE_0_14_COMMIT = "d410f184"
 RELEASE_0_15_COMMIT = "666d39ed"
 LAST_RELEASE_COMMIT = "666d39ed"
+TOO_OLD_ADVICE = "B runs release 0.14.0 or earlier, which cannot work with this release: stop all"
 
 OLD_PROGRAM = """
 import sys
@@ -123,9 +124,8 @@ def test_a_cluster_of_release_0_9_is_upgraded_together(
         cluster.propose("A", "old")
         cluster.kill("A")
         cluster.start("A", options=["--quiet"])
-        advice = "B runs release 0.9.0 or earlier, which cannot work with this release: stop all"
         assert wait_until(
-            lambda: cluster.processes["A"].lines_with(advice), seconds=WAIT_SECONDS_MAX
+            lambda: cluster.processes["A"].lines_with(TOO_OLD_ADVICE), seconds=WAIT_SECONDS_MAX
         )
         cluster.propose("B", "still served by the others")
 
@@ -271,29 +271,6 @@ def test_the_last_copy_of_a_write_is_noticed_beside_release_0_15(
         assert not any("malformed" in cluster.status(uid)["refused_by_reason"] for uid in "BC")
 
 
-def test_release_0_14_opens_a_state_with_a_time_of_day_and_completes_a_quorum(
-    tmp_path: Path,
-) -> None:
-    """After the restart, A needs B's answer before it may propose, whichever release B runs."""
-    cluster = LiveCluster(tmp_path, master=False)
-    old: dict[str, Any] = {"program": program_at_commit(RELEASE_0_14_COMMIT, tmp_path)}
-    with closing(cluster):
-        cluster.start("A", "B", "C", options=["--quiet"])
-        for uid in "AB":
-            cluster.propose(uid, "before")
-        for uid in "ABC":
-            cluster.kill(uid)
-        state = cluster.state_directory / "B.state"
-        assert b'"seen at"' in state.read_bytes()
-
-        cluster.start("A", options=["--quiet"])
-        cluster.start("B", options=["--quiet"], **old)
-
-        assert cluster.get("A") == cluster.get("B") == "before"
-        assert "malformed" not in cluster.status("B")["refused_by_reason"]
-        assert b'"seen at"' not in state.read_bytes()
-
-
 A_DAY_AHEAD_PROGRAM = """
 import time
 time_ns = time.time_ns
@@ -334,26 +311,21 @@ def test_a_step_of_the_date_counts_only_if_release_0_15_has_saved_last(
             assert store.get("lock") == (None if is_step_counted else "held")
 
 
-def test_reads_use_vouches_only_while_no_voter_runs_release_0_14(tmp_path: Path) -> None:
-    """That release has no strategy for a vouch, so the read in one would stall."""
+def test_a_cluster_of_release_0_14_is_upgraded_together(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, master=True)
-    old: dict[str, Any] = {"program": program_at_commit(RELEASE_0_14_COMMIT, tmp_path)}
-
-    def links_of_reads(uid: str) -> set[int]:
-        with cluster.client(uid) as client:
-            return {client.get(timeout_seconds=WAIT_SECONDS_MAX).link for _ in range(5)}
-
+    old_program = program_at_commit(RELEASE_0_14_COMMIT, tmp_path)
     with closing(cluster):
-        cluster.start("A", "B", "C", options=["--quiet"])
-        for program in (old, {}):
-            for restarted in "AB":
-                cluster.kill(restarted)
-                cluster.start(restarted, options=["--quiet"], **program)
-                cluster.wait_until_serving(restarted)
-                for uid in "ABC":
-                    assert links_of_reads(uid)
-                for uid in "ABC":
-                    assert "no strategy" not in cluster.status(uid)["refused_by_reason"]
+        cluster.start(*"ABC", options=["--quiet"], program=old_program)
+        cluster.propose("A", "old")
+        cluster.kill("A")
+        cluster.start("A", options=["--quiet"])
+        assert wait_until(
+            lambda: cluster.processes["A"].lines_with(TOO_OLD_ADVICE), seconds=WAIT_SECONDS_MAX
+        )
+        cluster.propose("B", "still served by the others")
 
-        # A read that takes a link is answered with a new link's number.
-        assert wait_until(lambda: len(links_of_reads("C")) == 1, seconds=WAIT_SECONDS_MAX)
+        cluster.kill(*"BC")
+        cluster.start(*"BC", options=["--quiet"])
+
+        for uid in "ABC":
+            assert cluster.get(uid) == "still served by the others"

@@ -20,8 +20,7 @@ from contextlib import suppress
 from fastapi import FastAPI
 from typing_extensions import override
 
-from multipaxos import connect, join
-from multipaxos.stores.store import Store
+from multipaxos import Store, connect, join
 
 COLLECTOR = ("192.0.2.1", 9999)
 PAUSE_SECONDS = 0.2

@@ -115,7 +115,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "The objects with [unknown fields](../objects.md#rolling-deployments) that a typed "
             "dict remembers: all that are still in use. It frees the others after reading about "
-            "<objects.codecs.origin_registry.SWEEP_BYTES_MIN> more bytes of such values, or more if "
+            "<objects.codecs.origin_registry.SWEEP_BYTES_MIN> more bytes of such values, "
+            "or more if "
             "many are in use."
         ),
     ],

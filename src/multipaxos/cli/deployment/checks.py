@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from multipaxos.cli.deployment.folder import Deployment
 from multipaxos.cli.framework.entry_point import CliFailureError
 from multipaxos.client import ClientError
-from multipaxos.configuration.advice import shell_quote
+from multipaxos.configuration.advice import TOO_OLD_RELEASES, shell_quote
 from multipaxos.configuration.cluster_key import fingerprints_of, read_keys
 from multipaxos.health.alarms import (
     format_names,
@@ -129,7 +129,7 @@ def _why_no_rolling_upgrade(statuses: Mapping[str, ServerStatus]) -> str | None:
     old_servers = [uid for uid, status in statuses.items() if status.is_too_old]
     if old_servers:
         return (
-            f"release 0.9.0 or earlier, which runs at {format_names(old_servers)}, cannot be "
+            f"{TOO_OLD_RELEASES}, which runs at {format_names(old_servers)}, cannot be "
             "upgraded one server at a time. Stop all servers, repeat this command, and then run "
             "'multipaxos upgrade finish'"
         )

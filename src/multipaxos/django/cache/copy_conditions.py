@@ -35,7 +35,7 @@ def _obstacles(
         yield NO_VOTER
     for uid in voters:
         if uid in statuses and statuses[uid].local_copies is None:
-            yield f"server {uid} runs a release before 0.14.0, or 0.14.0 with lease_reads=false"
+            yield f"server {uid} does not support local copies"
     yield from (f"server {uid} does not answer" for uid in voters if uid not in statuses)
     if not own_status.members:
         yield "its server has not joined the cluster yet"

@@ -11,7 +11,6 @@ from math import ceil
 from random import Random
 from typing import Any, NamedTuple
 
-from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.redis_cache.claims import check_unclaimed, run_unless_claimed
 from multipaxos.joining.redis_cache.proxy_connection import Pipeline
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES
@@ -84,7 +83,7 @@ class Evictor:
         """
         Delete some keys, and return their number; None if the database is small enough.
 
-        Raises ConfigError if the database is claimed, or if the server is too old.
+        Raises ConfigError if the database is claimed.
         """
         usage = self._read_usage(pipeline)
         self._adjust_pause(usage)
@@ -120,8 +119,6 @@ class Evictor:
         fields = dict(line.split(":", 1) for line in info.decode().splitlines() if ":" in line)
         if f"db{self._database}" not in fields:
             return CacheUsage()
-        if f"database_{self._database}_bytes" not in fields:
-            raise ConfigError("servers before release 0.12.0 do not report the size of a database")
         keys_field, _, _ = fields[f"db{self._database}"].partition(",")
         return CacheUsage(
             size=int(fields[f"database_{self._database}_bytes"]),

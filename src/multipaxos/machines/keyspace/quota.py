@@ -121,12 +121,6 @@ class SizedState:
             return self.other_databases.get(database, EMPTY_SUMMARY).key_index
         return self.key_index
 
-    def has_valkey(self, databases: Iterable[int], time: int) -> bool:
-        """Return whether any of *databases* stores the data of a Valkey server."""
-        return any(
-            self.key_index_of(database).valkeys.valid_valkey_names(time) for database in databases
-        )
-
 
 def measure_state(state: State) -> SizedState:
     """Measure *state* from scratch, which takes long if it is large."""

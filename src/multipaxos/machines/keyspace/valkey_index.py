@@ -18,10 +18,6 @@ from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.texts import bytes_of
 
 VALKEY_PREFIX = "valkey/"
-FLUSH_WOULD_ERASE_VALKEY = (
-    "this flush would erase a Valkey, under valkey/, until the cluster's upgrade is finished: "
-    "upgrade all servers, then run 'multipaxos upgrade finish'"
-)
 
 KEEPERS_KEY = re.compile(
     r"valkey/([A-Za-z0-9_-]{1,32})/(?:head|spare|erased|probe|(?:log|snapshot|keeper)/[0-9]+)"

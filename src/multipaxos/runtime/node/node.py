@@ -23,7 +23,6 @@ from multipaxos.chain.messages import ChainMessage, Envelope, Forward, IAmAt, Wh
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import NON_TEXTBOOK_GROUP, custom_messages
 from multipaxos.configuration.advice import (
-    UPGRADE_TOGETHER,
     add_options_to_commands,
     lost_quorum_advice,
 )
@@ -63,12 +62,12 @@ from multipaxos.runtime.node.removal_record import RemovalRecordFile
 from multipaxos.runtime.node.requests.old_versions import why_version_unserved
 from multipaxos.runtime.node.requests.peer_commands import PeerCommands
 from multipaxos.runtime.node.requests.submission import ServerRequests
-from multipaxos.runtime.node.run_ids import new_run_id, note_peer_run
 from multipaxos.runtime.node.slow_link_thread import SlowLinkThread
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.address_book import PeerPosition
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
 from multipaxos.runtime.peers.messenger import PeerMessenger
+from multipaxos.runtime.peers.old_peers import new_run_id
 from multipaxos.runtime.peers.repeater import Repeater
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 from multipaxos.runtime.ports import DriverHost, Storage, StorageError
@@ -182,7 +181,7 @@ class Node:
             now=self.clock.seconds,
         )
         self.messenger.blocked_tcp.on_change = self.log.report_tcp_status
-        self.messenger.on_old_peer = partial(self.log.warning_event, "old peer")
+        self.messenger.old_peers.on_found = partial(self.log.warning_event, "old peer")
         self._repeater = Repeater(self.replica, self.clock, self.messenger.repeat)
         self.messenger.on_repeatable = self._repeater.add
         self.last_heard = self.messenger.last_heard  # The time of each peer's last message.
@@ -283,8 +282,6 @@ class Node:
             ),
             driver_observer,
         )
-        if detector := self.driver.rollback_detector:
-            detector.on_peer_run = partial(note_peer_run, self.replica)
         self._link_thread = self.replica.background = SlowLinkThread(
             self.driver, self.change_log, self.reactor, self.clock.seconds
         )
@@ -637,11 +634,7 @@ class Node:
         noun = "port" if len(ports) == 1 else "ports"
         protocols = "TCP" if self.options.transport == "tcp" else "UDP and TCP"
         port_list = ", ".join(map(str, ports))
-        advice = f"; between the servers, {noun} {port_list} must be open for {protocols}"
-        if why_version_unserved(self.replica):
-            # Up to 0.3.0, a server cannot read our messages, and so never reveals its release.
-            advice += f". If a peer runs release 0.9.0 or earlier, {UPGRADE_TOGETHER}"
-        return advice
+        return f"; between the servers, {noun} {port_list} must be open for {protocols}"
 
     def set_faults(self, line: bytes) -> None:
         """

@@ -3,5 +3,5 @@ Messages between servers: UDP for those that fit a datagram, TCP for the rest (o
 
 Reading order: ``messenger`` validates incoming messages and sends datagrams; ``address_book`` and
 ``resolver`` find the peers; ``frames`` and the ``stream_`` modules handle TCP; ``encryption``
-encrypts.
+encrypts; ``old_peers`` refuses the releases that are too old.
 """
