@@ -9,7 +9,7 @@ from harness.virtual.cluster import Cluster
 from harness.virtual.proxy import ProxyHarness
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.redis_cache.claims import CLAIM_SECONDS, Claim, ClaimedError
+from multipaxos.joining.redis_cache.claims import CLAIM_SECONDS, ClaimedError, DatabaseClaim
 from multipaxos.joining.redis_cache.eviction import Evictor
 from multipaxos.joining.redis_cache.proxy_connection import ProxyConnector
 
@@ -141,7 +141,7 @@ def test_nothing_is_evicted_if_another_replica_finds_the_oversized_value_first(c
 
 @pytest.mark.slow
 def test_eviction_pauses_until_the_last_renewal_of_a_claim_has_expired(cache):
-    claim = Claim(1)
+    claim = DatabaseClaim(1)
     cache.claim(claim)
     cache.cluster.run(100)
     cache.claim(claim)
@@ -155,7 +155,7 @@ def test_eviction_pauses_until_the_last_renewal_of_a_claim_has_expired(cache):
 
 
 def test_a_claim_on_another_database_does_not_pause_eviction(cache):
-    cache.claim(Claim(2))
+    cache.claim(DatabaseClaim(2))
 
     assert cache.evict(1) == 1000
 
@@ -167,7 +167,9 @@ def test_a_claim_stops_a_round_that_has_begun(cache, monkeypatch, limit):
     monkeypatch.setattr("multipaxos.joining.redis_cache.eviction.STRING_BYTES_MAX", 1000)
 
     with pytest.raises(ClaimedError):
-        cache.evict(50_000, edit_info=with_limit(limit), MULTI=lambda: cache.claim(Claim(1)))
+        cache.evict(
+            50_000, edit_info=with_limit(limit), MULTI=lambda: cache.claim(DatabaseClaim(1))
+        )
 
     assert cache.ask("DBSIZE") == 1000
 
@@ -177,7 +179,7 @@ def test_claims_and_eviction_work_beyond_the_quota(cache):
     cache.ask("MULTIPAXOS", "RULES", "SET", 0, "quota_mib", 1)
     assert cache.ask("SET", "more", "x").startswith("-OOM")
 
-    cache.claim(Claim(2))
+    cache.claim(DatabaseClaim(2))
 
     assert cache.connect()(("DBSIZE",)) == [1]
     assert cache.evict(200_000) == 1
@@ -187,10 +189,10 @@ def test_a_process_with_a_longer_name_renews_a_claim_without_needing_space(cache
     def used_bytes():
         return re.search(r"database_0_bytes:(\d+)", cache.ask("INFO", "multipaxos"))[1]
 
-    cache.claim(Claim(2))
+    cache.claim(DatabaseClaim(2))
     before = used_bytes()
 
     monkeypatch.setattr("socket.gethostname", lambda: "long" * 60)
-    cache.claim(Claim(2))
+    cache.claim(DatabaseClaim(2))
 
     assert used_bytes() == before

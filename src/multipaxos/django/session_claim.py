@@ -5,7 +5,7 @@ from functools import cached_property
 
 from multipaxos.django import options
 from multipaxos.django.stores import cluster, joined_store
-from multipaxos.joining.redis_cache.claims import Claim
+from multipaxos.joining.redis_cache.claims import DatabaseClaim
 from multipaxos.joining.settings import is_isolated
 from multipaxos.stores.lazy_store import open_database
 from multipaxos.system.fork_guard import ForkGuard
@@ -23,8 +23,8 @@ class SessionClaim:
         """A child that is forked during a TLS handshake could inherit a lock of OpenSSL."""
 
     @cached_property
-    def _claim(self) -> Claim:
-        return Claim(options.databases()["sessions"])
+    def _claim(self) -> DatabaseClaim:
+        return DatabaseClaim(options.databases()["sessions"])
 
     def ensure(self) -> None:
         """Return once the claim has been made, and keep it. Raises ClientError."""

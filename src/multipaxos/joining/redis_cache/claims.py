@@ -52,7 +52,7 @@ class ClaimClient(Protocol):
         """Run *commands* atomically. Nothing is *watched*."""
 
 
-class Claim:
+class DatabaseClaim:
     """The claim of one process on *database*."""
 
     def __init__(self, database: int) -> None:

@@ -8,7 +8,7 @@ that forbids eviction there, in case another process takes the database for a ca
 from contextlib import suppress
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.redis_cache.claims import Claim
+from multipaxos.joining.redis_cache.claims import DatabaseClaim
 from multipaxos.joining.redis_cache.eviction_thread import EvictionThread
 from multipaxos.joining.redis_cache.proxy_connection import ProxyConnector
 from multipaxos.joining.settings import JoinSettings, is_isolated
@@ -23,7 +23,7 @@ class UsedDatabases:
         """The size of each declared database that is a cache; None for the other databases."""
         self._thread_tokens: dict[int, object] = {}
         """A token for the thread of each database. A thread exits once its token is gone."""
-        self._claims: dict[int, Claim] = {}
+        self._claims: dict[int, DatabaseClaim] = {}
 
     def declare(self, database: int, cache_mib: float | None) -> None:
         """Record whether *database* is a cache. Raises ConfigError if an earlier call disagrees."""
@@ -53,7 +53,7 @@ class UsedDatabases:
             with suppress(RuntimeError):  # Python is exiting.
                 start_daemon(EvictionThread(settings, database, size_mib, is_needed).run)
         elif not is_isolated():  # A claim would appear in a test that expects no keys.
-            claim = self._claims.setdefault(database, Claim(database))
+            claim = self._claims.setdefault(database, DatabaseClaim(database))
             claim.keep(ProxyConnector(settings), is_needed=is_needed)
 
     def restart(self, settings: JoinSettings) -> None:
