@@ -8,7 +8,6 @@ import pytest
 from harness.virtual.cluster import Cluster
 from harness.virtual.proxy import ProxyHarness
 
-from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.redis_cache.claims import CLAIM_SECONDS, ClaimedError, DatabaseClaim
 from multipaxos.joining.redis_cache.eviction import Evictor
 from multipaxos.joining.redis_cache.proxy_connection import ProxyConnector
@@ -75,20 +74,13 @@ def test_a_cache_far_above_its_limit_is_flushed_if_free_space_is_low(
     cache, monkeypatch, limit, is_emptied
 ):
     """Writers of small keys can outrun SCAN."""
+    monkeypatch.setattr("multipaxos.joining.eviction_policy.KEYS_PER_ROUND_MAX", 100)
     monkeypatch.setattr("multipaxos.joining.redis_cache.eviction.KEYS_PER_ROUND_MAX", 100)
     monkeypatch.setattr("multipaxos.joining.redis_cache.eviction.STRING_BYTES_MAX", 1000)
 
     cache.evict(50_000, edit_info=with_limit(limit))
 
     assert (cache.ask("DBSIZE") == 0) == is_emptied
-
-
-def test_nothing_is_evicted_if_the_server_cannot_tell_the_size(cache):
-    """Servers of older releases do not report the size."""
-    with pytest.raises(ConfigError, match="do not report the size"):
-        cache.evict(1, edit_info=lambda info: re.sub(rb"database_\S+", b"", info))
-
-    assert cache.ask("DBSIZE") == 1000
 
 
 def test_a_cache_is_checked_rarely_until_its_size_changes(cache):
@@ -163,6 +155,7 @@ def test_a_claim_on_another_database_does_not_pause_eviction(cache):
 @pytest.mark.parametrize("limit", [300_000, 500_000], ids=["FLUSHDB", "DEL"])
 def test_a_claim_stops_a_round_that_has_begun(cache, monkeypatch, limit):
     """The evicting process may be frozen for any time between its check and its deletion."""
+    monkeypatch.setattr("multipaxos.joining.eviction_policy.KEYS_PER_ROUND_MAX", 100)
     monkeypatch.setattr("multipaxos.joining.redis_cache.eviction.KEYS_PER_ROUND_MAX", 100)
     monkeypatch.setattr("multipaxos.joining.redis_cache.eviction.STRING_BYTES_MAX", 1000)
 

@@ -19,5 +19,6 @@ They and the command line share the modules beside this file. Reading order:
 2. ``directory``: the files and locks through which all processes cooperate. ``generated_files``
    writes the configuration and the keys there, and ``tls`` opens connections with them.
 3. ``invitation``: the word in shared memory with which the server asks to be used.
-4. ``readiness``: the check behind ``multipaxos ready``, a startup probe for rolling deployments.
+4. ``eviction_policy``: what the Redis cache shares with Django's cache.
+5. ``readiness``: the check behind ``multipaxos ready``, a startup probe for rolling deployments.
 """

@@ -21,7 +21,7 @@ from multipaxos.django.cache.requests import (
     log_rarely,
     marker_of,
 )
-from multipaxos.joining.redis_cache.eviction import CacheUsage, charged_bytes, choose_victims
+from multipaxos.joining.eviction_policy import CacheUsage, charged_bytes, draw_victims
 from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
 
 CHECKS_PER_FILL = 256
@@ -56,12 +56,13 @@ def evict() -> None:
             return
         log_rarely(logging.INFO, "the cache is full, and evicts entries")
         usage = CacheUsage(size, cache_store.size())
-        count = usage.victim_count(bytes_max)
-        _, sample = choose_victims(cache_store.call, _random.getrandbits(32), count, PREFIX + b"*")
-        if sample:
-            # The sample's own length would mislead where earlier rounds have left only locks.
-            sampled_fraction = count / max(count, usage.key_count)
-            _evict_from(sample, SPARED_FRACTION_MAX * bytes_max * sampled_fraction)
+        cursor = _random.getrandbits(32)
+        victims = draw_victims(
+            cache_store.call, usage, bytes_max=bytes_max, cursor=cursor, pattern=PREFIX + b"*"
+        )
+        if victims.keys:
+            # Their own number would mislead where earlier rounds have left only locks.
+            _evict_from(victims.keys, SPARED_FRACTION_MAX * bytes_max * victims.fraction)
 
 
 def _evict_from(sample: list[bytes], spared_bytes_max: float) -> None:

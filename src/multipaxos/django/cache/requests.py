@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 from multipaxos.client import CommandError, RefusedError
 from multipaxos.client.sessions.request_state import RETRYABLE_CODES
 from multipaxos.django.stores import store_of
-from multipaxos.joining.redis_cache.eviction import charged_bytes
+from multipaxos.joining.eviction_policy import charged_bytes
 from multipaxos.machines.pipelines import expect_result, pack_conditional_transaction
 from multipaxos.system.fork_safe_log import log
 from multipaxos.system.log_once import LogOnce

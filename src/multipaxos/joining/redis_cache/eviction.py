@@ -1,16 +1,15 @@
-"""
-Chooses and deletes keys, to keep a database that serves as a cache within its size.
+"""Keeps a database of ``redis_url`` within its size. An oversized value goes first."""
 
-Eviction takes only ordinary commands. So the cluster knows nothing of caches, and eviction ends
-with the last process that asks for it.
-"""
-
-from collections.abc import Callable, Iterable, Iterator, Sized
+from collections.abc import Iterator
 from heapq import nlargest
 from math import ceil
-from random import Random
-from typing import Any, NamedTuple
 
+from multipaxos.joining.eviction_policy import (
+    EXTRA_EVICTION_FRACTION,
+    KEYS_PER_ROUND_MAX,
+    CacheUsage,
+    draw_victims,
+)
 from multipaxos.joining.redis_cache.claims import check_unclaimed, run_unless_claimed
 from multipaxos.joining.redis_cache.proxy_connection import Pipeline
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES
@@ -19,53 +18,12 @@ PAUSE_SECONDS_MIN = 0.2
 """The time between two checks of a cache whose size changes."""
 PAUSE_SECONDS_MAX = 2.5
 """The pause doubles up to this while the size stays the same, because each check costs traffic."""
-KEYS_PER_ROUND_MAX = 8000
-"""The most keys in one DEL. With far fewer, eviction could not keep up with many writers."""
-EXTRA_EVICTION_FRACTION = 0.02
-"""A round may delete this fraction of the keys beyond the excess, so that rounds are rare."""
 STRING_BYTES_MAX = 22 * 2**20
 """What the quota charges for the largest binary string."""
 SAMPLE_KEYS = 64
 EXPLAINED_FRACTION_MIN = 2 / 3
 """If typical keys account for less of a cache's size than this, it may hold an oversized value."""
 MEASURED_KEYS_PER_SCAN = 1000
-
-
-class CacheUsage(NamedTuple):
-    """The size of a database, as the quota charges it."""
-
-    size: int = 0
-    key_count: int = 0
-    is_cluster_half_full: bool = False
-
-    @property
-    def value_bytes(self) -> int:
-        """The size of the names and values, without the fixed charge for each key."""
-        return self.size - self.key_count * ENTRY_BYTES
-
-    def excess_keys(self, bytes_max: float) -> float:
-        """Return how many keys of average size lie beyond *bytes_max*."""
-        return self.key_count * (self.size - bytes_max) / self.size
-
-    def victim_count(self, bytes_max: float) -> int:
-        """Return how many keys one round should evict."""
-        # Only half of the excess, because other processes evict at the same time.
-        count = ceil(self.excess_keys(bytes_max) / 2 + EXTRA_EVICTION_FRACTION * self.key_count)
-        return max(1, min(count, KEYS_PER_ROUND_MAX))
-
-
-def charged_bytes(write: Iterable[Sized]) -> int:
-    """Return about how much the quota charges for the key that the command *write* sets."""
-    return ENTRY_BYTES + sum(map(len, write))
-
-
-def choose_victims(
-    call: Callable[..., Any], cursor: int, count: int, pattern: bytes = b"*"
-) -> tuple[int, list[bytes]]:
-    """Return the next cursor, and up to *count* keys in random order. *call* runs a command."""
-    next_cursor, keys = call("SCAN", cursor, "MATCH", pattern, "COUNT", count)
-    # Earlier rounds have left the keys unevenly spread, so SCAN may return far too many.
-    return int(next_cursor), Random(cursor).sample(keys, min(count, len(keys)))
 
 
 class Evictor:
@@ -98,8 +56,11 @@ class Evictor:
         if is_far_behind and excess_keys > KEYS_PER_ROUND_MAX and usage.is_cluster_half_full:
             return usage.key_count if run_unless_claimed(pipeline, ("FLUSHDB",)) else 0
 
-        self._cursor, victims = choose_victims(
-            lambda *command: pipeline(command)[0], self._cursor, usage.victim_count(self._bytes_max)
+        victims, _, self._cursor = draw_victims(
+            lambda *command: pipeline(command)[0],
+            usage,
+            bytes_max=self._bytes_max,
+            cursor=self._cursor,
         )
         if victims and self._may_hold_oversized_key(pipeline, usage, victims[:SAMPLE_KEYS]):
             victims = self._find_oversized_keys(pipeline, usage) or victims
