@@ -27,7 +27,7 @@ from multipaxos.runtime.operations.restore import load_backup
 from multipaxos.runtime.storage import LogStorage
 from multipaxos.runtime.storage.backup_file import open_backup
 
-RELEASES = [f"0.{minor}.0" for minor in range(2, 15)]
+RELEASES = [f"0.{minor}.0" for minor in range(2, 16)]
 """The releases for which make_release.py has written an archive."""
 ARCHIVE_DIRECTORY = Path(__file__).parent.parent / "live" / "states"
 
@@ -177,13 +177,14 @@ def test_the_killed_servers_of_each_release_continue(
 ) -> None:
     directory = tmp_path / "state"
     unpack(release, directory)
+    converted = {f"{name}.old" for name in ("B.sqlite3", "C.json") if (directory / name).exists()}
 
     with start_old_cluster(directory, is_held=is_held) as cluster:
         assert_has_sample_values(cluster, count=3)
         assert cluster.ask("INCR count") == 4
         directory = after_a_kill(directory)
 
-    assert {path.name for path in directory.glob("*.old")} == {"B.sqlite3.old", "C.json.old"}
+    assert {path.name for path in directory.glob("*.old")} == converted
     assert_has_sample_values(start_old_cluster(directory, is_held=is_held), count=4)
 
 

@@ -8,6 +8,7 @@ import pytest
 from tests.live.django.project import DjangoProject
 from tests.live.join_harness import poll_until
 from tests.live.joining.test_join_guide import check_django_project
+from tests.live.releases.test_stored_jobs import run_on_stored_jobs
 
 pytestmark = [
     pytest.mark.live,
@@ -136,6 +137,34 @@ def project(machine):
 
 def test_the_guides_project_sends_its_tickets_from_the_web_server(machine):
     check_django_project(machine, uses_celery=False)
+
+
+def test_the_tasks_and_results_of_release_0_15_open(machine):
+    program = """
+import json, django
+django.setup()
+from django.tasks import default_task_backend as backend
+from multipaxos.django import stores
+
+stores.TIMEOUT_SECONDS = 100
+results = {name: backend.get_result(id) for name, id in json.load(open("ids.json")).items()}
+successful, claimed, waiting, delayed = map(
+    results.pop, ["successful", "claimed", "waiting", "delayed"]
+)
+assert (successful.status, successful.return_value) == ("SUCCESSFUL", 3)
+assert len(results) == 9
+for path, result in results.items():
+    assert result.status == "FAILED"
+    assert result.errors[0].exception_class.__name__ == path.rpartition(".")[2]
+
+while not claimed.is_finished:
+    backend.run_queued()
+    for result in (claimed, waiting, delayed):
+        result.refresh()
+    time.sleep(0.1)
+assert (claimed.return_value, waiting.return_value, delayed.status) == ("survived", 7, "READY")
+"""
+    run_on_stored_jobs(machine, program, DJANGO_SETTINGS_MODULE="old_settings")
 
 
 # ---------------------------------------------------------------------------------------- features

@@ -1,8 +1,8 @@
 """
-Write the sample state and backup of a release: ``make_release.py 0.14.0 d410f184``.
+Write the sample state and backup of a release: ``make_release.py 0.15.0 666d39ed``.
 
-The release is unpacked from git. Its servers A, B and C store a log, SQLite and JSON, and are
-killed after the last write. So this works for the releases from 0.2.0 to 0.14.0.
+The release is unpacked from git. Its servers A, B and C are killed after the last write. In the
+archives up to 0.14.0, B has stored its state in SQLite, and C as JSON.
 """
 
 import os
@@ -16,7 +16,6 @@ from tempfile import TemporaryDirectory
 
 import redis
 
-FORMATS = {"A": "log", "B": "sqlite", "C": "json"}
 PORTS = {"A": 18011, "B": 18012, "C": 18013}
 PROGRAM = (sys.executable, "-c", "from multipaxos.cli import main; main()")
 CONFIG = ("--config", "cluster.toml")
@@ -31,7 +30,6 @@ def write_values() -> None:
         time.sleep(0.2)
     client.set("binary", b"\xff\x00")
     client.set("expiring", "soon", ex=10**6)
-    # Enough for a checkpoint of SQLite, which later links then change.
     for number in range(200):
         client.set(f"key-{number}", f"{number:04}" * 1000)
     client.delete("key-7")
@@ -52,8 +50,8 @@ def main(release: str, commit: str) -> None:
         )
         Path("cluster.toml").write_text('cluster = "old"\n' + "".join(servers))
         with ExitStack() as stack:
-            for uid, storage in FORMATS.items():
-                options = ["--data", "state", "--storage", storage, "--master", "--quiet"]
+            for uid in PORTS:
+                options = ["--state-dir", "state", "--elect-master", "--quiet"]
                 server = subprocess.Popen([*PROGRAM, "server", uid, *CONFIG, *options])
                 stack.enter_context(server)
                 stack.callback(server.kill)
