@@ -39,7 +39,7 @@ INCREMENTS = [("INCR", "n")] * 100
 NOT_INTEGER_ERROR = Failure("ERR value is not an integer or out of range")
 
 
-class ThreadedValue:
+class ThreadedStore:
     """A blocking value whose methods tasks can await: each call is made by a thread of its own."""
 
     def __init__(self, value: Store) -> None:
@@ -64,7 +64,7 @@ def run_with_cluster(
         if concurrency == "threads":
             asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(128))
             with connect(ADDRESSES, open_socket=cluster.connect, **options) as value:
-                return await main(cluster, ThreadedValue(value))
+                return await main(cluster, ThreadedStore(value))
         async with connect_async(ADDRESSES, open_streams=open_streams, **options) as value:
             return await main(cluster, value)
 

@@ -28,7 +28,7 @@ CLIENT = ROOT / "packaging" / "multipaxos-client"
 # The recipes are client-side locks and the like. ReplicatedValue is the embedded server.
 USE_THE_CLIENT = """
 import asyncio, pkgutil, sys, multipaxos, multipaxos.recipes
-for package in (multipaxos.client, multipaxos.recipes):
+for package in (multipaxos.client, multipaxos.objects, multipaxos.stores, multipaxos.recipes):
     for found in pkgutil.walk_packages(package.__path__, package.__name__ + "."):
         __import__(found.name)
 import multipaxos.patroni.config_section

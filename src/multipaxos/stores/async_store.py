@@ -47,9 +47,9 @@ def connect_async(  # noqa: PLR0913 - the same arguments as connect
     described in :func:`multipaxos.connect`.
 
     >>> async def main():
-    ...     async with connect_async("127.0.0.1:7001,127.0.0.1:7002") as value:
-    ...         await value.set("greeting", "hello")
-    ...         return await value.get("greeting")
+    ...     async with connect_async("127.0.0.1:7001,127.0.0.1:7002") as store:
+    ...         await store.set("greeting", "hello")
+    ...         return await store.get("greeting")
     >>> asyncio.run(main())
     'hello'
     """
@@ -148,10 +148,10 @@ class AsyncStore(NetworkStore, AsyncMethods):
 
         >>> async def main():
         ...     async with (
-        ...         connect_async("127.0.0.1:7001") as value,
-        ...         value.watch("greeting") as changes,
+        ...         connect_async("127.0.0.1:7001") as store,
+        ...         store.watch("greeting") as changes,
         ...     ):
-        ...         await value.set("greeting", "hello")
+        ...         await store.set("greeting", "hello")
         ...         async for change in changes:
         ...             return change.value
         >>> asyncio.run(main())

@@ -3,7 +3,7 @@ The methods of a *store*: the object through which a program uses the replicated
 
 The network client, ``Store``, is one kind of store. The methods are written as coroutines that
 build on ``execute``. :class:`BlockingMethods` generates blocking versions from the same code. In
-the examples, ``value`` and ``dictionary`` are blocking stores.
+the examples, ``store`` and ``dictionary`` are blocking stores.
 """
 
 from abc import ABC, abstractmethod

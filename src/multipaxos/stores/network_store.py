@@ -41,8 +41,8 @@ class NetworkStore(BaseStore):
     """
     The base class of the stores that use the network, :class:`Store` and :class:`AsyncStore`.
 
-    In the examples, ``dictionary`` is the client of a key-value store, and ``value`` of a cluster
-    that stores a single string. ``Chosen`` holds a command's log position (link) and its result.
+    In the examples, ``store`` and ``dictionary`` are blocking stores. ``Chosen`` holds a command's
+    log position (link) and its result.
     """
 
     _servers_clock: ServersClock
@@ -84,9 +84,9 @@ class NetworkStore(BaseStore):
         If *timeout_seconds* is given, it replaces the client's timeout for this call. Such a call
         is sent alone, not batched with other calls.
 
-        >>> value.execute("SET", "greeting", "hello")
+        >>> store.execute("SET", "greeting", "hello")
         Chosen(link=1, result=True)
-        >>> value.execute("SET")
+        >>> store.execute("SET")
         Refused(reason="ERR wrong number of arguments for 'set' command")
         >>> dictionary.set("colour", "blue")
         True
@@ -110,9 +110,9 @@ class NetworkStore(BaseStore):
 
         That server does not consult the other servers, so this works even if most of them are down.
 
-        >>> value.set("greeting", "hello")
+        >>> store.set("greeting", "hello")
         True
-        >>> value.stale_get("greeting")
+        >>> store.stale_get("greeting")
         StaleValue(value='hello', link=1, server='127.0.0.1:7001')
         """
         command = normalize_command(get_command("stale_get", key))

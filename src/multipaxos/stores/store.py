@@ -55,12 +55,12 @@ def connect(  # noqa: PLR0913 - all but the first are optional keyword arguments
     Raises BadArgumentError, NotReachableError or AuthenticationError; or OtherServerError, if an
     unexpected server answers.
 
-    >>> value = connect("127.0.0.1:7001, 127.0.0.1:7002, 127.0.0.1:7003")
-    >>> value.set("greeting", "hello")
+    >>> store = connect("127.0.0.1:7001, 127.0.0.1:7002, 127.0.0.1:7003")
+    >>> store.set("greeting", "hello")
     True
-    >>> value.get("greeting")
+    >>> store.get("greeting")
     'hello'
-    >>> value.close()
+    >>> store.close()
     """
     pool = build_pool(
         addresses,
@@ -149,8 +149,8 @@ class Store(NetworkStore, BlockingMethods):
         The iterator raises OtherServerError if all servers now hold another cluster's data. To end
         the iteration, close the watch from any thread.
 
-        >>> with value.watch("greeting") as changes:
-        ...     value.set("greeting", "hello")
+        >>> with store.watch("greeting") as changes:
+        ...     store.set("greeting", "hello")
         ...     for change in changes:
         ...         print(change.link, change.value)
         ...         break
