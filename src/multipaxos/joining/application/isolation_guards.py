@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 from multipaxos.client.errors import BadArgumentError
 from multipaxos.configuration.address import ConfigError
 from multipaxos.joining import settings
-from multipaxos.joining.application.isolated_cluster import private_cluster
 from multipaxos.joining.application.isolated_pool import refuse_after_tests
 from multipaxos.joining.peer_list import Entry
 from multipaxos.joining.settings import is_isolated
@@ -115,6 +114,8 @@ def is_unittest_running() -> bool:
 def _isolate_unittest() -> None:
     if "multipaxos.django.apps" in sys.modules and is_isolated():
         return  # The app has isolated the tests, whose classes may keep their data.
+    from multipaxos.joining.application.isolated_cluster import private_cluster  # noqa: PLC0415 - it imports all recipes
+
     cluster = private_cluster()
     result_class: Any = sys.modules["unittest"].TestResult
     start_test = result_class.startTest
