@@ -38,14 +38,19 @@ ENTRY_PADDING_BYTES = 200
 
 @dataclass(frozen=True, slots=True)
 class Blocked:
-    """
-    Another attempt is pointless until a key differs from *observed_values*, as read at *link*.
-
-    Without observed values, the attempt lost a race and can be repeated at once.
-    """
+    """The result of a failed attempt. It waits for a key to differ from *observed_values*."""
 
     link: int = 0
+    """The link at which the values were read."""
     observed_values: Mapping[str, str | None] = field(default_factory=dict)
+
+    @property
+    def has_lost_race(self) -> bool:
+        """Whether there is nothing to wait for, so that the attempt can be repeated at once."""
+        return not self.observed_values
+
+
+LOST_RACE = Blocked()
 
 
 Attempt: TypeAlias = Callable[[RecipeCall, HeldLease | None], Awaitable[A | Blocked]]
@@ -63,7 +68,7 @@ class ChangeWaiter:
 
     async def wait(self, blocked: Blocked, deadline: Deadline) -> None:
         """Return once an attempt that was *blocked* may succeed, or at the *deadline*."""
-        if not blocked.observed_values:
+        if blocked.has_lost_race:
             return
         # A read may precede writes in its own link, so the watch must include that link.
         link = max(blocked.link, self.last_wakeup_link + 1)
@@ -133,7 +138,7 @@ class QueuedWaiter(Generic[A]):
                     continue
                 if not isinstance(result, Blocked):
                     return result
-                has_timed_out = bool(result.observed_values) and call.deadline.has_passed
+                has_timed_out = call.deadline.has_passed and not result.has_lost_race
                 if has_timed_out or await self._should_give_up():
                     break
                 await waiter.wait(result, call.deadline)
@@ -201,7 +206,7 @@ class QueuedWaiter(Generic[A]):
             return blocked
         if self._predecessors:
             return self._blocked_by_predecessor(link)
-        return Blocked()
+        return LOST_RACE
 
     async def _enqueue(self) -> A | Blocked | None:
         """

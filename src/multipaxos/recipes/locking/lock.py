@@ -40,7 +40,7 @@ from multipaxos.recipes.execution.calls import RecipeCall, Reply
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
 from multipaxos.recipes.leasing.leases import HeldLease
 from multipaxos.recipes.leasing.lock_record import LockRecord, parse_holder, parse_lock_record
-from multipaxos.recipes.leasing.wait_queue import Blocked, QueuedWaiter
+from multipaxos.recipes.leasing.wait_queue import LOST_RACE, Blocked, QueuedWaiter
 from multipaxos.recipes.locking.lock_handoff import HandoffWaiter, LockHandoff
 from multipaxos.recipes.locking.once_per_period import (
     JobNotStartedError,
@@ -230,7 +230,7 @@ class BaseLock(FencedRecipe):
         lease = self.leases.new_lease(self.key, auto_renews=False, on_lost=self.on_lost)
         lease.release_commands = (self._handoff.release_command(lease),)
         if not await acquire(lease):
-            return Blocked()  # A lost race: retry at once.
+            return LOST_RACE  # A lost race: retry at once.
         lease.release_commands = (self._handoff.release_command(lease),)  # Now with its token.
         return lease
 
@@ -260,15 +260,15 @@ class BaseLock(FencedRecipe):
         lease.index_key = key  # The list is renewed together with the reader's key.
         if other_readers:
             commands = ("SET", key, readers_record, "KEEPTTL"), ("PEXPIRE", key, ttl_ms, "GT")
-            return lease if await acquire(lease, *commands) else Blocked()
+            return lease if await acquire(lease, *commands) else LOST_RACE
         if not token:
             release_list = self._handoff.handoff_command(HeldLease(key, readers_record, ()))
             lease.release_commands = (*release_commands, release_list)
             set_list = ("SET", key, readers_record, "PX", ttl_ms)
-            return lease if await acquire(lease, set_list) else Blocked()
+            return lease if await acquire(lease, set_list) else LOST_RACE
         free_record = LockRecord(token=token).serialized
         lease.release_commands = (*release_commands, ("CAS", key, readers_record, free_record))
-        return lease if await acquire(lease, ("SET", key, readers_record)) else Blocked()
+        return lease if await acquire(lease, ("SET", key, readers_record)) else LOST_RACE
 
     def _reader_key(self, name: str) -> str:
         return f"{self.key}{READERS_INFIX}{name}"

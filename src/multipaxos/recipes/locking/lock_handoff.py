@@ -29,6 +29,7 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.execution.calls import RecipeCall, none_if_refused
 from multipaxos.recipes.leasing.leases import IDLE_SECONDS, HeldLease, LeaseSet, OnLost
 from multipaxos.recipes.leasing.wait_queue import (
+    LOST_RACE,
     Attempt,
     Blocked,
     QueuedWaiter,
@@ -165,7 +166,7 @@ class HandoffWaiter(QueuedWaiter[HeldLease]):
         await self._read_predecessors(name)
         queue_entry.auto_renews = True
         leases.add(queue_entry)
-        return Blocked()
+        return LOST_RACE
 
     async def _read_predecessors(self, name: str) -> None:
         _, queue_value = await self._call.execute("GET", self._queue_key)
@@ -213,7 +214,7 @@ class HandoffWaiter(QueuedWaiter[HeldLease]):
             lease, {self._key: handed_lease.value}, queue_entry=self._queue_entry, call=self._call
         )
         if reply is None:
-            return Blocked()
+            return LOST_RACE
         self._queue_entry = None
         lease.release_commands = (self._handoff.release_command(lease),)
         return lease

@@ -17,7 +17,7 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.base.worker import SLEEP_SECONDS_MAX
 from multipaxos.recipes.execution.calls import RecipeCall, is_refusal
 from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet, OnLost
-from multipaxos.recipes.leasing.wait_queue import Blocked, ChangeWaiter
+from multipaxos.recipes.leasing.wait_queue import LOST_RACE, Blocked, ChangeWaiter
 from multipaxos.recipes.queueing.layout import ClaimName, QueueLayout
 from multipaxos.recipes.queueing.old_items import OldItems, has_old_items
 
@@ -115,7 +115,7 @@ class Claimer:
                 self._next_survey_at = self._runner.now() + SURVEY_INTERVAL_SECONDS
             return await self.claim_waiting_items(count, call)
         if is_migrating:
-            return Blocked()  # Look again at once.
+            return LOST_RACE  # No item was moved, but the keys have changed.
         lease_keys = (layout.lease(name.serialized) for name in lease_values)
         observed_leases = dict(zip(lease_keys, lease_values.values(), strict=True))
         return Blocked(link, {layout.wake: None} | observed_leases)
@@ -167,7 +167,7 @@ class Claimer:
         if not length:
             if is_listed:
                 await call.execute(*delist)
-            return Blocked()
+            return LOST_RACE
         new_name = ClaimName(name.taken_at_us, name.deaths + 1, self._runner.new_id())
         count = 1 if new_name.deaths >= SUSPECT_DEATHS else min(count, length)
         has_no_lease = expect_value(layout.lease(name.serialized), None)
@@ -212,7 +212,7 @@ class Claimer:
         )
         self._items_max = min(items_max + 1, CLAIM_ITEMS_MAX)
         if reply is None:
-            return Blocked()
+            return LOST_RACE
         *moved, self._waiting_count = reply.result[: source.item_count + 1]
         return Claim(source.name, lease, [stored for stored in moved if stored is not None])
 

@@ -136,7 +136,7 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
         turn = None
         try:
             while isinstance(result := await claimer.try_to_claim(1, call), Blocked):
-                if not result.observed_values:
+                if result.has_lost_race:
                     continue  # Another worker was quicker.
                 if call.deadline.has_passed:
                     return None

@@ -20,7 +20,7 @@ from multipaxos.recipes.execution.callbacks import log_callback_errors, summariz
 from multipaxos.recipes.execution.calls import RecipeCall, is_outage, log, none_if_refused
 from multipaxos.recipes.hosting.jobs import is_caused_by_exit
 from multipaxos.recipes.leasing.leases import LeaseSet, OnLost
-from multipaxos.recipes.leasing.wait_queue import Blocked
+from multipaxos.recipes.leasing.wait_queue import LOST_RACE, Blocked
 from multipaxos.recipes.queueing.claiming import Claim, Claimer
 from multipaxos.recipes.queueing.item import Item
 from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
@@ -106,7 +106,7 @@ class QueueWorker(Worker):
             result = await self._claimer.try_to_claim(1, call)
         if not isinstance(result, Claim):
             # Without values to watch, the queue has just changed, and is worth another look.
-            return not result.observed_values and await self.run_next_job()
+            return result.has_lost_race and await self.run_next_job()
         self._open_jobs[result] = 1
         await self._run_in_slot(result, result.stored_records[0])
         with self._new_call() as call:
@@ -246,7 +246,7 @@ class QueueWorker(Worker):
         if isinstance(result, Claim):
             settlement.confirm()
             self._conclude(endings, unrecorded=settlement.gone)
-        return result or Blocked()
+        return result or LOST_RACE
 
     async def _record_endings(self, call: RecipeCall) -> None:
         settle_all = partial(settle, layout=self._layout, leases=self.queue.leases, call=call)
