@@ -48,7 +48,7 @@ def test_only_a_counter_update_with_the_same_expiry_keeps_the_change_marker(
 ) -> None:
     key_value_machine = Dictionary()
     before = measure_state(Map(k=old))  # The state, with its size and its key index.
-    keyspace = Keyspace(before.state, NOW, key_value_machine.encoding, before)
+    keyspace = Keyspace(before.state, NOW, key_value_machine.features, before)
 
     keyspace.put("k", value, expiry)
 

@@ -13,7 +13,6 @@ from multipaxos.machines.collections.data_types import Hash, List, Set, SortedSe
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.json_values import freeze, to_json_value
 from multipaxos.machines.keyspace import page_store
-from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import (
@@ -23,6 +22,7 @@ from multipaxos.machines.keyspace.pages import (
     key_count,
 )
 from multipaxos.machines.keyspace.quota import size_of
+from multipaxos.machines.keyspace.version_features import CURRENT_FEATURES
 from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import CommandFailedError
 from multipaxos.machines.texts import BASE64_PREFIX, bytes_of, text_of, value_from_bytes
@@ -62,7 +62,7 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 def apply_change(state: Entries, change: Callable[[Keyspace], object], time: int = 0) -> Entries:
     """Return *state* after a *change* at *time*."""
     # The encoding determines how binary data is stored in strings.
-    keyspace = Keyspace(state, time, CURRENT_ENCODING)
+    keyspace = Keyspace(state, time, CURRENT_FEATURES)
     change(keyspace)
     after = keyspace.finish()
     return state if after is None else after
@@ -220,7 +220,7 @@ def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
     state = Map[str, Any]()
     size = 0
     for step in range(200):
-        keyspace = Keyspace(state, time=0, encoding=CURRENT_ENCODING)
+        keyspace = Keyspace(state, time=0, features=CURRENT_FEATURES)
         named_keys = [
             key
             for _ in range(tester.rng.choice([1, 1, 3]))
@@ -231,7 +231,7 @@ def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
         state = state if after is None else after
         size += keyspace.growth_bytes
 
-        tester.check(Keyspace(state, 0, CURRENT_ENCODING), named_keys[0])
+        tester.check(Keyspace(state, 0, CURRENT_FEATURES), named_keys[0])
         differing = {key for key in {*before, *state} if before.get(key) is not state.get(key)}
         old_pages = [before[key][0] for key in differing & {*before} if key.startswith(PAGE_PREFIX)]
         assert keyspace.replaced_bytes >= sum(
@@ -257,7 +257,7 @@ def test_the_page_layout_is_unchanged_since_its_first_release() -> None:
     checksum = 0
 
     for _ in range(400):
-        keyspace = Keyspace(state, 0, CURRENT_ENCODING)
+        keyspace = Keyspace(state, 0, CURRENT_FEATURES)
         tester.apply_random_operation(keyspace)
         after = keyspace.finish()
         state = state if after is None else after
@@ -273,7 +273,7 @@ def test_undo_takes_back_pages() -> None:
     state = Map[str, Any]()
     for _ in range(60):
         state = apply_change(state, tester.apply_random_operation)
-    keyspace = Keyspace(state, 0, CURRENT_ENCODING)
+    keyspace = Keyspace(state, 0, CURRENT_FEATURES)
     key = min(tester.model)
     keyspace.undo_log = []
     for _ in range(100):
@@ -302,7 +302,7 @@ def test_commands_that_share_their_trees_do_what_they_do_alone() -> None:
                 + [("SADD", "list")]
             )
             commands.append((name, key, *map(str, rng.sample(range(8), 6))))
-        unbatched, batched = (Keyspace(state, step, machine.encoding) for _ in range(2))
+        unbatched, batched = (Keyspace(state, step, machine.features) for _ in range(2))
 
         results = machine.run_commands(batched, commands)
 
@@ -325,7 +325,7 @@ def test_a_small_collection_is_one_entry() -> None:
 
 
 def test_opening_a_key_of_another_type_raises_wrongtype() -> None:
-    keyspace = Keyspace(Map({"text": "1"}), 0, CURRENT_ENCODING)
+    keyspace = Keyspace(Map({"text": "1"}), 0, CURRENT_FEATURES)
     Set(keyspace, "set").update(["a"])
 
     for key in ("text", "set"):
@@ -340,12 +340,12 @@ def test_long_members_keep_branches_small() -> None:
     state = apply_change(Map(), lambda keyspace: Set(keyspace, "set").update(members))
 
     assert max(len(repr(entry)) for entry in state.values()) < 4 * 20_000
-    assert Set(Keyspace(state, 0, CURRENT_ENCODING), "set").all() == sorted(members)
+    assert Set(Keyspace(state, 0, CURRENT_FEATURES), "set").all() == sorted(members)
 
 
 @pytest.mark.slow
 def test_an_element_is_limited_to_16_mib() -> None:
-    keyspace = Keyspace(Map(), 0, CURRENT_ENCODING)
+    keyspace = Keyspace(Map(), 0, CURRENT_FEATURES)
     longest = b"\xff" * 16 * 2**20
     items = List(keyspace, "list")
     keyspace.command = ("LPUSH", "list", value_from_bytes(longest))
@@ -354,4 +354,4 @@ def test_an_element_is_limited_to_16_mib() -> None:
 
     assert bytes_of(items.range(0, 1)[0]) == longest
     with pytest.raises(CommandFailedError, match="at most 16777216 bytes"):
-        List(Keyspace(Map(), 0, CURRENT_ENCODING), "list").splice(0, 0, ["x" * (len(longest) + 1)])
+        List(Keyspace(Map(), 0, CURRENT_FEATURES), "list").splice(0, 0, ["x" * (len(longest) + 1)])

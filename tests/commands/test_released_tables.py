@@ -28,7 +28,7 @@ A server of that release would apply the same link differently, and lose acknowl
 1. If version {version} is the newest, begin a new one.
    In src/multipaxos/machines/versions/definitions.py,
    add one line where it says so, with the names that version {version} had:
-       VERSION_{version} = _add_older_version({names}, CURRENT_ENCODING)
+       VERSION_{version} = _add_older_version({names}, CURRENT_FEATURES)
    The machines, the protocol's release and the switch of old chains follow from that line.
 2. If you have changed a command, put its old declaration into that table.
 3. Give this release the new version in MACHINE_VERSIONS,

@@ -119,7 +119,7 @@ class Register(KeyedMachine):
     def summary(self, state: State) -> str | None:
         """Return the register's value if that is all that *state* holds; else a count of keys."""
         # Such a prefix marks the stored header of a list, hash or other collection.
-        if isinstance(state, Map) or (state or "").startswith(self.encoding.header_prefixes):
+        if isinstance(state, Map) or (state or "").startswith(self.features.header_prefixes):
             return super().summary(state)
         value: str | None = state
         return value and as_text(value)

@@ -81,7 +81,7 @@ class ScriptKeyspace(Keyspace):
         """Start from the state in *before*, and use ``machine.time`` as the current time."""
         self._read_keys: set[str] = set()
         """The keys that the script has read, each with the prefix of its database."""
-        super().__init__(before.state, machine.time, machine.encoding, before)
+        super().__init__(before.state, machine.time, machine.features, before)
         self.machine = machine
         self.before = before
         self.writes: list[Command] = []

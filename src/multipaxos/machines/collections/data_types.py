@@ -135,8 +135,7 @@ class RecordReader:
         if len(text) <= ELEMENT_BYTES_MAX and text.isascii() and text.isprintable():
             self._keyspace.add_command_cost(ELEMENT_COST + len(text))
             return text
-        # ``encoding`` has the formats and feature flags of the state machine's running version.
-        may_be_large = self._keyspace.encoding.allows_large_requests and not is_field_or_member
+        may_be_large = self._keyspace.features.allows_large_requests and not is_field_or_member
         if may_be_large and texts.byte_length(text) > ELEMENT_BYTES_MAX:
             return self._encode_large(text)
         self._keyspace.add_command_cost(BINARY_ELEMENT_COST + BINARY_BYTE_COST * len(text))
@@ -159,7 +158,7 @@ class RecordReader:
         if encoded.isascii() and _ESCAPE not in encoded:
             return encoded
         keyspace = self._keyspace
-        is_large = len(encoded) > ELEMENT_BYTES_MAX and keyspace.encoding.allows_large_requests
+        is_large = len(encoded) > ELEMENT_BYTES_MAX and keyspace.features.allows_large_requests
         # A large element counts towards the total cost, but not towards the limit per command.
         add_cost = keyspace.add_cost if is_large else keyspace.add_command_cost
         add_cost(BINARY_ELEMENT_COST + BINARY_BYTE_COST * len(encoded))
@@ -167,7 +166,7 @@ class RecordReader:
         if _ESCAPE in encoded:
             for character, escaped in _ESCAPES:
                 encoded = encoded.replace(escaped, character)
-        return keyspace.encoding.value_from_bytes(encoded.encode("latin-1"))
+        return keyspace.features.value_from_bytes(encoded.encode("latin-1"))
 
 
 class Collection(RecordReader, ABC, Generic[T]):
@@ -328,7 +327,7 @@ class _IndexedCollection(Collection[T]):
         single_call_max = LEAF_RECORDS_MAX
         if (
             tree.header.characters > SCAN_CHARACTERS_MAX
-            and self._keyspace.encoding.allows_large_requests
+            and self._keyspace.features.allows_large_requests
         ):
             count_max = SCAN_CHARACTERS_MAX * tree.header.record_count // tree.header.characters
             count = max(1, min(count, count_max))

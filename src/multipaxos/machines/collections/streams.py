@@ -192,7 +192,7 @@ class Stream(Collection[StreamEntry]):
         record = TAB.join([sort_key, *map(self._encode, fields)])
         if len(record) > ELEMENT_BYTES_MAX and not is_entry_allowed(map(texts.byte_length, fields)):
             # Older versions of the state machine must keep their original error message.
-            has_new_errors = self._keyspace.encoding.has_specific_size_errors
+            has_new_errors = self._keyspace.features.has_specific_size_errors
             raise CommandFailedError(ENTRY_TOO_LARGE if has_new_errors else ELEMENT_SIZE_ERROR)
         self._length += 1
         self.last_id = entry_id

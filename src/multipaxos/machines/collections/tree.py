@@ -373,7 +373,7 @@ class Tree:
         if path:
             keyspace.put_page(key, page)
         else:
-            if len(old) > keyspace.encoding.large_value_bytes and not old.isascii():
+            if len(old) > keyspace.features.large_value_bytes and not old.isascii():
                 keyspace.add_cost(NON_ASCII_HEADER_COST * len(old))
             header.root, inline_leaf = self._put_root(key, page)
         for key, branch, index in path:

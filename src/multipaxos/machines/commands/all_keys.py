@@ -65,7 +65,7 @@ def _sort_keys(keyspace: Keyspace, batches: Iterable[list[str]]) -> Steps[tuple[
 def _filter_by_type(
     keyspace: Keyspace, type_name: str, batches: Iterator[list[str]]
 ) -> Iterator[list[str]]:
-    if not keyspace.encoding.header_prefixes:
+    if not keyspace.features.header_prefixes:
         # No prefix marks a value as a collection, so this is an old version in which every value is
         # a string. A search for any other type finds nothing, so it need not visit the keys.
         return batches if type_name == STRING else iter(())
@@ -86,9 +86,9 @@ def _get_prefix(keyspace: Keyspace, prefix: str) -> Steps[Result]:
     """
     # The escaped form has a special character for each byte that is not valid UTF-8. A prefix that
     # is longer than any key can be cut short, because no key matches it either way.
-    escaped_prefix = keyspace.encoding.as_escaped(prefix)[: KEY_CHARACTERS_MAX + 1]
+    escaped_prefix = keyspace.features.as_escaped(prefix)[: KEY_CHARACTERS_MAX + 1]
     pattern = escape_pattern(escaped_prefix) + "*"
-    batches = keyspace.matching_keys(keyspace.encoding.from_escaped(pattern))
+    batches = keyspace.matching_keys(keyspace.features.from_escaped(pattern))
     key_names = yield from _sort_keys(keyspace, _filter_by_type(keyspace, STRING, batches))
     reply: list[str] = []
     characters_left = REPLY_CHARACTERS_MAX

@@ -101,8 +101,7 @@ def check_length(keyspace: Keyspace, length: int) -> None:
     """Raise CommandFailedError unless a string may be padded to this *length*."""
     if length > keyspace.size_max:
         # In versions 1 to 7 of the state machine, the error names Redis' setting instead of ours.
-        # `keyspace.encoding` describes the behaviour of the version in use.
-        has_new_errors = keyspace.encoding.has_specific_size_errors
+        has_new_errors = keyspace.features.has_specific_size_errors
         setting = "limits.value_bytes_max" if has_new_errors else "proto-max-bulk-len"
         raise CommandFailedError(f"ERR string exceeds maximum allowed size ({setting})")
 

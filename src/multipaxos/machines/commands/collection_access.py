@@ -190,7 +190,7 @@ def scan_reply(
     rows = [(*format_item(item),) for item in scanned_items]
     if pattern is not None:
         # Match byte by byte, as Redis does: in Latin-1, each byte is one character.
-        pattern = keyspace.encoding.as_latin1(pattern)
+        pattern = keyspace.features.as_latin1(pattern)
         members = keyspace.as_latin1([row[0] for row in rows])
         per_name, per_character = cost_to_match(pattern)
         cost = per_name * len(members) + per_character * sum(map(len, members))

@@ -63,8 +63,7 @@ def _get_many(keyspace: Keyspace, key: str, *fields: str) -> Result:
     for value in map(Hash(keyspace, key).get, fields):
         values.append(value)
         characters += len(value or "")
-        # ``encoding`` holds what differs between versions of the state machine.
-        if characters > REPLY_CHARACTERS_MAX and keyspace.encoding.allows_large_requests:
+        if characters > REPLY_CHARACTERS_MAX and keyspace.features.allows_large_requests:
             break  # Stop early: each value is a copy, and too many copies would exhaust memory.
     return tuple(values) if characters <= REPLY_CHARACTERS_MAX else REPLY_TOO_LONG
 
@@ -76,7 +75,7 @@ def _exists(keyspace: Keyspace, key: str, field: str) -> Result:
 
 @reads("HSTRLEN key field")
 def _length_of_value(keyspace: Keyspace, key: str, field: str) -> Result:
-    return keyspace.encoding.byte_length(Hash(keyspace, key).get(field) or "")
+    return keyspace.features.byte_length(Hash(keyspace, key).get(field) or "")
 
 
 @writes("HDEL key field [field ...]", is_cheap=True, run_batch=partial(remove_batch, Hash))

@@ -76,7 +76,7 @@ def _add_batch(keyspace: Keyspace, key: str, batch: Iterable[Sequence[str]]) -> 
     has_changed = not keyspace.exists(key)
     results = []
     for elements in batch:
-        for element in map(keyspace.encoding.bytes_of, elements):
+        for element in map(keyspace.features.bytes_of, elements):
             keyspace.add_cost(REGISTER_COST + HASH_BYTE_COST * len(element))
             has_changed |= hll.update_register(*hyperloglog.index_and_rank(element))
         results.append(int(has_changed))

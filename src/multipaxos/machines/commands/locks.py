@@ -21,7 +21,6 @@ from itertools import accumulate
 from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.keyspace import recipe_formats
 from multipaxos.machines.keyspace.cost import ESCAPE_COST, PATTERN_MATCH_COST, cost_to_copy
-from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     Entries,
     Expiry,
@@ -37,6 +36,7 @@ from multipaxos.machines.keyspace.recipe_formats import (
     WAITING_PREFIX,
     wakeup_key,
 )
+from multipaxos.machines.keyspace.version_features import CURRENT_FEATURES, VersionFeatures
 from multipaxos.machines.packed_text import unpack
 from multipaxos.machines.state_machine import Change, Command, Result
 from multipaxos.machines.texts import is_base64
@@ -77,7 +77,7 @@ def is_related_key(name: str, lock_keys: Container[str]) -> bool:
 
 
 def wakeup_notifications(
-    before: Entries, after: Entries, command: Command, encoding: StorageEncoding = CURRENT_ENCODING
+    before: Entries, after: Entries, command: Command, features: VersionFeatures = CURRENT_FEATURES
 ) -> tuple[Change, ...]:
     """
     Return the key changes that notify the next waiter, if *command* has handed it the lock.
@@ -85,7 +85,7 @@ def wakeup_notifications(
     The changes report that its wake-up key was set to the waiter's name and then deleted, although
     that key is never really stored.
     """
-    as_text = encoding.as_text
+    as_text = features.as_text
     _, key, queue_key, _, lock_value, *free_value = map(as_text, command)
     old, new = (unpack(value_at_time(0, entries.get(key))) for entries in (before, after))
     was_held_by_caller = (old and as_text(old)) == lock_value
@@ -96,7 +96,7 @@ def wakeup_notifications(
         for entries in (before, after)
     )
     next_waiter = old_waiters.removesuffix(new_waiters).rstrip(_SPACES).rpartition(" ")[2]
-    wakeup = encoding.append_suffix(key, wakeup_key("", next_waiter))
+    wakeup = features.append_suffix(key, wakeup_key("", next_waiter))
     return ((wakeup, next_waiter), (wakeup, None)) if next_waiter else ()
 
 
@@ -163,7 +163,7 @@ def _lock(
     """
     record = _read_string(keyspace, key)
     # Old versions of the state machine also accept digits outside ASCII.
-    can_parse = record.isascii() or keyspace.encoding.uses_unicode_tables
+    can_parse = record.isascii() or keyspace.features.uses_unicode_tables
     is_free = can_parse and recipe_formats.is_free(record)
     lease_expiry = keyspace.expiry_after(lease)
     return _acquire_or_enqueue(
@@ -232,10 +232,10 @@ def _acquire_or_enqueue(
         # keeps the average cost low.
         waiters = _drop_expired_waiters(keyspace, queue_key, waiters, only_leading=False)
     ahead = waiters.count(" ")
-    escaped = keyspace.encoding.as_escaped  # Escapes the bytes that are not valid UTF-8.
+    escaped = keyspace.features.as_escaped  # Escapes the bytes that are not valid UTF-8.
     waiter_name = escaped(entry_key).removeprefix(f"{escaped(queue_key)}/")
     keyspace.put(queue_key, f"{waiters}{waiter_name} ")
-    keyspace.put(entry_key, WAITING_PREFIX + keyspace.encoding.as_text(lock_value), lease_expiry)
+    keyspace.put(entry_key, WAITING_PREFIX + keyspace.features.as_text(lock_value), lease_expiry)
     # The separator in a waiter's name shows that the waiter accepts a direct handoff.
     if current_value.startswith(HELD_PREFIX) and waiters.count(HANDOFF_SEPARATOR) == ahead:
         return ahead
@@ -251,7 +251,7 @@ def _hand_off(keyspace: Keyspace, key: str, queue_key: str, entry_key: str) -> b
     keyspace.delete(entry_key)
     waiters = _read_queue(keyspace, queue_key)
     first, _, later = waiters.partition(" ")
-    first_entry_key = keyspace.encoding.append_suffix(queue_key, f"/{first}")
+    first_entry_key = keyspace.features.append_suffix(queue_key, f"/{first}")
     lease_expiry = keyspace.expiry(first_entry_key)[:1]
     if (
         HANDOFF_SEPARATOR in first
@@ -284,7 +284,7 @@ def _drop_expired_waiters(
     early and leaves the remaining names for the next command to check.
     """
     still_waiting: list[str] = []
-    cost_max = keyspace.total_cost + keyspace.encoding.waiter_search_cost_max
+    cost_max = keyspace.total_cost + keyspace.features.waiter_search_cost_max
     for name in _WAITER_NAME.finditer(waiters):
         is_waiting = _read_queue_entry(keyspace, queue_key, name[0])
         if (is_waiting and only_leading) or keyspace.total_cost > cost_max:
@@ -296,16 +296,16 @@ def _drop_expired_waiters(
 
 def _has_token_counter(keyspace: Keyspace, key: str) -> bool:
     """Return whether the lock has a counter for fencing tokens, which a handoff would bypass."""
-    return keyspace.entry(keyspace.encoding.append_suffix(key, TOKEN_COUNTER_SUFFIX)) is not None
+    return keyspace.entry(keyspace.features.append_suffix(key, TOKEN_COUNTER_SUFFIX)) is not None
 
 
 def _read_queue_entry(keyspace: Keyspace, queue_key: str, name: str) -> str:
     keyspace.add_cost(PATTERN_MATCH_COST + len(queue_key))
-    return _read_string(keyspace, keyspace.encoding.append_suffix(queue_key, f"/{name}"))
+    return _read_string(keyspace, keyspace.features.append_suffix(queue_key, f"/{name}"))
 
 
 def _read_string(keyspace: Keyspace, key: str) -> str:
     """Return the value of *key* as text that can be split, decoding it if stored in base64."""
     value = keyspace.get(key) or ""
     keyspace.add_cost(ESCAPE_COST * len(value) if is_base64(value) else 0)
-    return keyspace.encoding.as_text(value)
+    return keyspace.features.as_text(value)

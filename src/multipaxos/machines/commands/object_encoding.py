@@ -47,8 +47,7 @@ def sort_if_intset(keyspace: Keyspace, members: list[str]) -> list[str] | None:
 
     Before version 8 of the state machine, the result is always None.
     """
-    # ``keyspace.encoding`` is not a Redis encoding: it holds the feature flags of that version.
-    if len(members) > INTSET_ENTRIES_MAX or not keyspace.encoding.has_compact_order:
+    if len(members) > INTSET_ENTRIES_MAX or not keyspace.features.has_compact_order:
         return None
     numbers = [*takewhile(lambda number: number is not None, map(try_parse_int, members))]
     return sorted(members, key=int) if len(numbers) == len(members) else None
@@ -67,7 +66,7 @@ def items_if_compact(keyspace: Keyspace, collection: Set | Hash | SortedSet) -> 
         SortedSet: SET_LISTPACK_ENTRIES_MAX,
     }
     if (
-        not keyspace.encoding.has_compact_order
+        not keyspace.features.has_compact_order
         or count > count_max_by_class[type(collection)]
         or collection.characters > STORED_CHARACTERS_MAX * count
     ):

@@ -190,7 +190,7 @@ def _remove(range_type: str | None, keyspace: Keyspace, key: str, low: str, high
         survivors = members.range(0, ranks.start) + members.range(ranks.stop, len(members))
         members.clear()
         members.update(survivors)
-    elif len(ranks) <= REMOVAL_BATCH_SIZE or keyspace.encoding.has_legacy_cost_limits:
+    elif len(ranks) <= REMOVAL_BATCH_SIZE or keyspace.features.has_legacy_cost_limits:
         members.remove(members_reply(members.range(ranks.start, ranks.stop), None))
     else:
         for remaining in range(len(ranks), 0, -REMOVAL_BATCH_SIZE):

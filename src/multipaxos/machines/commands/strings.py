@@ -194,7 +194,7 @@ def _increment_float(keyspace: Keyspace, key: str, increment: Decimal) -> Result
 @writes("APPEND key value [bytes_max]")
 def _append(keyspace: Keyspace, key: str, value: str, bytes_max: str | None = None) -> Result:
     size_max = None if bytes_max is None else parse_int(bytes_max)
-    suffix = keyspace.encoding.bytes_of(value)
+    suffix = keyspace.features.bytes_of(value)
     data = keyspace.read(key) + suffix
     keyspace.write(key, data, added=len(suffix), size_max=size_max)
     return len(data)
@@ -207,7 +207,7 @@ _parse_offset = int_at_least(0, "ERR offset is out of range", parse_int)
 def _set_range(
     keyspace: Keyspace, key: str, offset: int, value: str, bytes_max: str | None = None
 ) -> Result:
-    new_bytes = keyspace.encoding.bytes_of(value)
+    new_bytes = keyspace.features.bytes_of(value)
     end = offset + len(new_bytes)
     if not new_bytes:
         return keyspace.length(key)
@@ -257,6 +257,6 @@ def _memory(keyspace: Keyspace, _: object, key: str, *_samples: object) -> Resul
     if not keyspace.exists(key):
         return None
     header = keyspace.header(key)  # Only a collection has a header, which records its size.
-    key_bytes = keyspace.encoding.byte_length(key)
+    key_bytes = keyspace.features.byte_length(key)
     value_bytes = header.characters if header else keyspace.length(key)
     return key_bytes + value_bytes

@@ -22,12 +22,12 @@ from multipaxos.machines.declaring.command_parser import CONVERTERS, CommandPars
 from multipaxos.machines.declaring.reply_shapes import PLAIN, ReplyShape
 from multipaxos.machines.declaring.usage import parse_usage
 from multipaxos.machines.keyspace.databases import DATABASE_MARKER, split_database
-from multipaxos.machines.keyspace.encodings import StorageEncoding
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.keyspace.injected_arguments import split_size_limit
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.legacy_cost_limits import MANY_ARGUMENTS
+from multipaxos.machines.keyspace.version_features import VersionFeatures
 from multipaxos.machines.state_machine import (
     Change,
     Command,
@@ -116,7 +116,7 @@ class Declaration:
     wait for another client anyway. An example is a request for a lock that is held.
     """
     notifications: (
-        Callable[[Entries, Entries, Command, StorageEncoding], tuple[Change, ...]] | None
+        Callable[[Entries, Entries, Command, VersionFeatures], tuple[Change, ...]] | None
     ) = None
     """
     A function that returns extra notifications for clients that watch keys. They are sent along
@@ -210,12 +210,11 @@ class Declaration:
         growth = keyspace.growth_bytes
         written = len(keyspace.written_keys)
         keyspace.undo_log = []
-        # The encoding holds the storage format and the limits of this state machine version.
-        keyspace.size_max = size_max or keyspace.encoding.size_max
+        keyspace.size_max = size_max or keyspace.features.size_max
         if (
             len(command) > MANY_ARGUMENTS
             and self.is_cheap
-            and keyspace.encoding.allows_large_requests
+            and keyspace.features.allows_large_requests
         ):
             # Older versions limit each command's estimated processor time. Raise that limit, so
             # that the arguments alone do not exceed it.
@@ -230,7 +229,7 @@ class Declaration:
             raise
         finally:
             keyspace.undo_log = None
-            keyspace.size_max = keyspace.encoding.size_max
+            keyspace.size_max = keyspace.features.size_max
         if self.is_quota_exempt:
             keyspace.quota_exempt_bytes += max(0, keyspace.growth_bytes - growth)
         return result  # type: ignore[no-any-return]

@@ -176,7 +176,7 @@ def _apply_ignoring_quota(
         sized_after = sized_state_after(built_in, before, script_keyspace)
         return sized_after, script_result_of(command), script_keyspace
     if command[0] not in PIPELINE_NAMES:
-        working_copy = Keyspace(state, time, built_in.encoding, before)
+        working_copy = Keyspace(state, time, built_in.features, before)
         try:
             result = built_in.run_command(working_copy, command)
         except TooCostlyError:
@@ -190,7 +190,7 @@ def _apply_ignoring_quota(
     keyspace = None
     result = None
     if can_defer_validation or not machine.refusal(command):
-        new_keyspace = partial(Keyspace, state, time, built_in.encoding, before)
+        new_keyspace = partial(Keyspace, state, time, built_in.features, before)
         keyspace, result = run_within_limits(built_in, new_keyspace, command)
     if not _has_succeeded(result) and (error_text := machine.refusal(command)):
         return before, Failure(error_text), None

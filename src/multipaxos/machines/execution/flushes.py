@@ -50,15 +50,15 @@ def flush_changes(
     cleared = flushed_databases(built_in, requests)
     qualified_keys = {*chain.from_iterable(map(built_in.keys, commands))}
     # Our command ``multipaxos valkey`` stores a Valkey server's data in keys of its own. Whether a
-    # flush preserves those keys depends on the version of the state's format (``encoding``).
-    if not built_in.encoding.flush_preserves_valkeys:
+    # flush preserves those keys depends on the state machine's version.
+    if not built_in.features.flush_preserves_valkeys:
         qualified_keys = {
             key for key in qualified_keys if split_qualified_key(key)[0] not in cleared
         }
     for database in cleared:
         entries = isolate_database(after.state, database)
         surviving_keys: Iterable[str] = entries
-        if built_in.encoding.flush_preserves_valkeys:
+        if built_in.features.flush_preserves_valkeys:
             # The Valkey keys are unchanged, and too many to list. The only other survivors are the
             # keys of distributed locks that clients hold. At time 0, none of them has expired.
             surviving_keys = dict(flush_survivors(0, entries, after.key_index_of(database).keys))

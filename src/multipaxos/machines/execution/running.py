@@ -79,7 +79,7 @@ def run_within_limits(
     Return that copy and the result. The copy is None if the pipeline is too costly.
     """
     cost_limits: Sequence[float]
-    if machine.encoding.has_legacy_cost_limits:  # An old version of the state machine.
+    if machine.features.has_legacy_cost_limits:  # An old version of the state machine.
         if has_cost_limit(machine):
             cost_limits = (legacy_cost_limits.pipeline_cost_limit(pipeline),)
         else:
@@ -97,7 +97,7 @@ def run_within_limits(
             return keyspace, run_request(machine, keyspace, pipeline)
         except TooCostlyError:
             continue
-    if machine.encoding.has_legacy_cost_limits:
+    if machine.features.has_legacy_cost_limits:
         return None, legacy_cost_limits.PIPELINE_TOO_COSTLY
     failure = READ_TOO_SLOW if machine.quick_reads_only else TOO_COSTLY
     return None, failure

@@ -83,7 +83,7 @@ class DatabaseSelection(WorkingCopy):
         """
         previous = self.database
         for qualified_key in qualified_keys:
-            if self.encoding.has_databases:  # Older storage formats have only database 0.
+            if self.features.has_databases:  # Older storage formats have only database 0.
                 database, key = split_qualified_key(qualified_key)
             else:
                 database = 0

@@ -21,7 +21,6 @@ from multipaxos.machines.keyspace.cost import (
 )
 from multipaxos.machines.keyspace.database_selection import DatabaseSelection
 from multipaxos.machines.keyspace.databases import DATABASE_PREFIXES, other_databases
-from multipaxos.machines.keyspace.encodings import StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     ATTACHED,
     Entries,
@@ -61,6 +60,7 @@ from multipaxos.machines.keyspace.quota import (
 )
 from multipaxos.machines.keyspace.search import KeySearch
 from multipaxos.machines.keyspace.valkey_index import VALKEY_PREFIX, ValkeyIndex
+from multipaxos.machines.keyspace.version_features import VersionFeatures
 from multipaxos.machines.maps import Map
 from multipaxos.machines.packed_text import PackedText, StoredText, unpack
 from multipaxos.machines.state_machine import CommandFailedError, State
@@ -72,14 +72,13 @@ WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _JSON_QUOTES_BYTES = len('""')
 
 PreservedEntries: TypeAlias = Callable[
-    [int, Entries, Entries, StorageEncoding], Iterable[tuple[str, Entry]]
+    [int, Entries, Entries, VersionFeatures], Iterable[tuple[str, Entry]]
 ]
 """
 A function that returns the entries that survive a FLUSHDB.
 
-It gets the time, all entries, the few keys that may survive (such as held locks), and a
-:class:`StorageEncoding`, which says how the running version of the state machine stores bytes as
-text.
+It gets the time, all entries, the few keys that may survive (such as held locks), and the
+features of the running version.
 """
 
 
@@ -107,7 +106,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         self,
         state: State,
         time: int,
-        encoding: StorageEncoding,
+        features: VersionFeatures,
         sized_state: SizedState | None = None,
     ) -> None:
         """
@@ -121,8 +120,8 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
             state = as_entries(state)
             sized_state = None
         self.time = time
-        self.encoding = encoding
-        self.size_max = encoding.size_max
+        self.features = features
+        self.size_max = features.size_max
         """
         The limit, in bytes, on the size of a value that the running command stores.
 
@@ -134,7 +133,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         self.written_keys = []
         self._sized_state = sized_state
         self._original_entries = self._entries = state
-        if encoding.has_legacy_cost_limits:
+        if features.has_legacy_cost_limits:
             self.use_legacy_limits()
 
     def finish(self) -> Entries | None:
@@ -158,7 +157,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
             return None
         if (
             META_PAGE_KEY in self._entries
-            and self.encoding.header_prefixes  # Empty in versions without collections.
+            and self.features.header_prefixes  # Empty in versions without collections.
             and self.page(META_PAGE_KEY)[0]  # Lists the pages of deleted collections.
         ):
             self._collect_garbage()
@@ -175,7 +174,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         """
         value = self.raw_value(key)
         if type(value) is str:
-            if value.startswith(self.encoding.header_prefixes):
+            if value.startswith(self.features.header_prefixes):
                 raise CommandFailedError(WRONG_TYPE)
             return value
         return None if value is None else self._unpack_once(value)
@@ -183,7 +182,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
     def peek(self, key: str) -> StoredText | None:
         """Return the same as :meth:`get`, but leave a packed value packed."""
         value = self.raw_value(key)
-        if value and value.startswith(self.encoding.header_prefixes):
+        if value and value.startswith(self.features.header_prefixes):
             raise CommandFailedError(WRONG_TYPE)
         return value
 
@@ -202,7 +201,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
     def type_name(self, key: str) -> str | None:
         """Return the type of *key* as the command TYPE names it; None if it is missing."""
         text = self.raw_value(key)
-        if type(text) is str and text.startswith(self.encoding.header_prefixes):
+        if type(text) is str and text.startswith(self.features.header_prefixes):
             return text[len(HEADER_PREFIX) : text.index(" ")]
         return None if text is None else STRING
 
@@ -210,19 +209,19 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         """Return the value of *key*; None if it is missing or holds a collection."""
         text = self.raw_value(key)
         if type(text) is str:
-            return None if text.startswith(self.encoding.header_prefixes) else text
+            return None if text.startswith(self.features.header_prefixes) else text
         return None if text is None else self._unpack_once(text)
 
     def header(self, key: str) -> CollectionHeader | None:
         """Return the header of the collection at *key*; None if there is no collection."""
-        if not self.encoding.header_prefixes:
+        if not self.features.header_prefixes:
             return None  # This version of the state machine has no collections.
         return collection_header(self.entry(key), self.time)
 
     def has_value(self, key: str, value: str) -> bool:
         """Return whether the value stored at *key* equals *value*, byte for byte."""
         actual = self.peek(key)
-        expected = self.encoding.as_value(value)
+        expected = self.features.as_value(value)
         if (
             actual
             and actual != expected
@@ -231,14 +230,14 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         ):
             # Version 3 of the state machine stored binary values with escapes, not in base64. The
             # stored value may be that old, so convert it to the current form before comparing.
-            actual = self.encoding.as_value(unpack(actual))
+            actual = self.features.as_value(unpack(actual))
         return actual == expected
 
     def length(self, key: str) -> int:
         """Return how many bytes the value of *key* has."""
         text = unpack(self.peek(key) or "")
         self.add_cost(0 if text.isascii() else self._cost_to_convert(text))
-        return self.encoding.byte_length(text)
+        return self.features.byte_length(text)
 
     def read(self, key: str, begin: int = 0, end: int | None = None) -> bytes:
         """Return the bytes of the value of *key*, or those from *begin* up to *end*."""
@@ -248,7 +247,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
             begin = 0
             end = None
         self.add_cost(self._cost_to_convert(text))
-        return self.encoding.bytes_of(text)[begin:end]
+        return self.features.bytes_of(text)[begin:end]
 
     def value_from_bytes(self, data: bytes) -> str:
         """
@@ -256,7 +255,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
 
         The estimated time of the conversion counts against the request's limit on running time.
         """
-        value = self.encoding.value_from_bytes(data)
+        value = self.features.value_from_bytes(data)
         self.add_cost(cost_to_copy(value))
         return value
 
@@ -308,7 +307,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         """Give *key* this *value* and *expiry*. An expiry in the past deletes the key."""
         if not value.isascii() or ("\0" in value and not value.startswith(texts.BASE64_PREFIX)):
             self.add_cost(0 if value.isascii() else self._cost_to_convert(value))
-            value = self.encoding.as_value(value)
+            value = self.features.as_value(value)
             self.has_values_to_pack |= not value.isascii()
         if (
             ESCAPE_BYTES_MAX * len(value) + _JSON_QUOTES_BYTES > self.size_max
@@ -337,9 +336,9 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
             size += ESCAPE_BYTES_MAX * added
             if not (last and last is self.peek(key) and value.isascii() and size <= limit):
                 self.add_cost(0 if texts.is_base64(value) else len(data) + cost_to_copy(value))
-                size = self.encoding.size_of(value)
+                size = self.features.size_of(value)
             if size > limit:
-                raise _too_large_error(size, limit, self.encoding)
+                raise _too_large_error(size, limit, self.features)
             self._last_measured = value, size
         expiry = self.expiry(key)
         self.touch(key)
@@ -478,11 +477,11 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         entries = self._freeze_entries()
         key_index = build_key_index(entries) if self.key_index is None else self.key_index
         surviving: dict[str, Entry] = {}
-        for key, entry in preserved(self.time, entries, key_index.keys, self.encoding):
+        for key, entry in preserved(self.time, entries, key_index.keys, self.features):
             cost = KEY_COST + PATTERN_MATCH_COST + len(value_at_time(0, entry) or "")
             self.add_cost(0 if key in surviving else cost)
             surviving[key] = entry
-        if self.encoding.flush_preserves_valkeys:
+        if self.features.flush_preserves_valkeys:
             valkeys = self._valid_valkeys(key_index.valkeys)
         else:
             valkeys = ValkeyIndex()
@@ -494,7 +493,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         if other_databases(entries):
             self._entries[OTHER_DATABASES_KEY] = entries[OTHER_DATABASES_KEY]
         for key, entry in surviving.items():
-            if not (self.encoding.header_prefixes and collection_header(entry)):
+            if not (self.features.header_prefixes and collection_header(entry)):
                 # Restore the preserved key only if it is not a collection. The elements of a
                 # collection are in separate entries, which have just been deleted.
                 self.touch(key)
@@ -514,7 +513,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         undo_log = self.undo_log or []
         self.undo_log = None
         for key, entry in dict(reversed(undo_log)).items():
-            if self.encoding.header_prefixes and key.startswith(PAGE_PREFIX):
+            if self.features.header_prefixes and key.startswith(PAGE_PREFIX):
                 self.put_page(key, entry[0] if entry else None)
             else:
                 self._store(key, entry, frees_pages=False)
@@ -526,10 +525,10 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         accepted_values = [*self.command, *filter(None, stored_values)]
         if value not in accepted_values:
             self.add_cost(len(value) + cost_to_copy(value))
-            size = self.encoding.size_of(value)
-            accepted_sizes = map(self.encoding.size_of, map(unpack, accepted_values))
+            size = self.features.size_of(value)
+            accepted_sizes = map(self.features.size_of, map(unpack, accepted_values))
             if size > self.size_max and size > max(accepted_sizes, default=0):
-                raise _too_large_error(size, self.size_max, self.encoding)
+                raise _too_large_error(size, self.size_max, self.features)
 
     # -- the entries themselves --------------------------------------------------------------------
 
@@ -552,7 +551,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
                 entry = None
             if entry is None and old is None:
                 return
-            root = frees_pages and old and self.encoding.header_prefixes and root_page_key(old)
+            root = frees_pages and old and self.features.header_prefixes and root_page_key(old)
             if root and value_at_time(0, old) is not value_at_time(0, entry):
                 self._free_lazily(root)
             growth = entry_growth_bytes(key, old, entry)
@@ -579,12 +578,12 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
     def _cost_to_convert(self, text: str) -> int:
         # Estimate more time for a string with escaped bytes, which is slow to convert. Such strings
         # remain from version 3 of the state machine, which did not use base64 for binary values.
-        is_slow = self.encoding.is_bytewise and not text.isascii() and has_escapes(text)
+        is_slow = self.features.is_bytewise and not text.isascii() and has_escapes(text)
         return ESCAPE_COST * len(text) if is_slow else cost_to_copy(text)
 
 
-def _too_large_error(size: int, size_max: float, encoding: StorageEncoding) -> CommandFailedError:
-    if encoding.allows_large_requests:
+def _too_large_error(size: int, size_max: float, features: VersionFeatures) -> CommandFailedError:
+    if features.allows_large_requests:
         return CommandFailedError(
             f"ERR the text would be too large: it would have {size} bytes, and "
             f"limits.value_bytes_max allows {size_max}"

@@ -8,7 +8,6 @@ the holder has released it or its lease is over, so there are never two holders 
 from collections.abc import Iterator
 from typing import Any
 
-from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     ATTACHED,
     Entries,
@@ -17,6 +16,7 @@ from multipaxos.machines.keyspace.entries import (
     is_held_lock,
 )
 from multipaxos.machines.keyspace.recipe_formats import mark_lost
+from multipaxos.machines.keyspace.version_features import CURRENT_FEATURES, VersionFeatures
 
 READERS_INFIX = "#readers/"
 """
@@ -35,7 +35,7 @@ If the client has logged in, the user's name and "/" follow the prefix.
 
 
 def flush_survivors(
-    time: int, entries: Entries, indexed_keys: Entries, encoding: StorageEncoding = CURRENT_ENCODING
+    time: int, entries: Entries, indexed_keys: Entries, features: VersionFeatures = CURRENT_FEATURES
 ) -> Iterator[tuple[str, Entry]]:
     """
     Yield the keys and entries that survive a FLUSHDB of *entries*.
@@ -57,8 +57,8 @@ def flush_survivors(
         if isinstance(expires_at, int) and time < expires_at < ATTACHED:
             yield key, (lost_value, expires_at)
             # A stored key may be in base64. Convert it to escaped text, which can be split.
-            main_key, is_reader, _ = encoding.as_escaped(key).rpartition(READERS_INFIX)
-            main_key = encoding.from_escaped(main_key)
+            main_key, is_reader, _ = features.as_escaped(key).rpartition(READERS_INFIX)
+            main_key = features.from_escaped(main_key)
             main_entry = entries.get(main_key) if is_reader else None
             if main_entry is not None and not _revoked_value(main_entry):
                 yield main_key, main_entry

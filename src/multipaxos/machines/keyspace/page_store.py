@@ -140,7 +140,7 @@ class PageStore(WorkingCopy):
         """
         pages = [get_entry(key)[0] for key in keys]
         sizes = map(size_of_page, pages)
-        large_sizes = [size for size in sizes if size > self.encoding.large_value_bytes]
+        large_sizes = [size for size in sizes if size > self.features.large_value_bytes]
         large_pages_cost = sum(size // BYTES_PER_COST_UNIT for size in large_sizes)
         self.add_command_cost(PAGE_COST * len(pages) + large_pages_cost)
         copies: list[Page] = []

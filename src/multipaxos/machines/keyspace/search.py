@@ -36,7 +36,7 @@ class KeySearch(WorkingCopy):
         If the range *checksum_range* is given, yield only the keys whose CRC-32 is in it. Each call
         of SCAN covers one such range.
         """
-        pattern = self.encoding.as_latin1(pattern)
+        pattern = self.features.as_latin1(pattern)
         per_key, per_character = cost_to_match(pattern)
         self.add_cost(cost_to_compile(pattern) + (KEY_COST + per_key) * len(self._entries))
         matches = matcher(pattern)
@@ -56,13 +56,13 @@ class KeySearch(WorkingCopy):
 
         If all are ASCII, return the same list object.
         """
-        # The encoding depends on the state machine's version. Old versions match by character.
-        if not self.encoding.is_bytewise or _are_plain_ascii(keys):
+        # Old versions of the state machine match by character.
+        if not self.features.is_bytewise or _are_plain_ascii(keys):
             return keys
         # Count the estimated time only for the keys that are not ASCII, although all are converted.
         # All servers must arrive at the same total, but each groups the keys into different lists.
         self.add_cost(ESCAPE_COST * sum(map(len, filterfalse(texts.is_plain_ascii, keys))))
-        return [*map(self.encoding.as_latin1, keys)]
+        return [*map(self.features.as_latin1, keys)]
 
     def _key_batches(
         self, checksum_range: range | None, batch_size: int

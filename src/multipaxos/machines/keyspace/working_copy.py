@@ -8,13 +8,13 @@ from collections.abc import Callable
 from typing import Any
 
 from multipaxos.machines.keyspace.cost import cost_to_store
-from multipaxos.machines.keyspace.encodings import StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     Entries,
     Entry,
     value_at_time,
 )
 from multipaxos.machines.keyspace.legacy_cost_limits import CommandCostMeter
+from multipaxos.machines.keyspace.version_features import VersionFeatures
 from multipaxos.machines.packed_text import StoredText
 
 
@@ -23,8 +23,8 @@ class WorkingCopy(CommandCostMeter):
 
     time: int
     """The time at which the commands run, in microseconds of the clock that all servers share."""
-    encoding: StorageEncoding
-    """How the current version of the state machine stores bytes as strings."""
+    features: VersionFeatures
+    """The text conversions, limits and feature flags of the state machine's running version."""
     growth_bytes = 0
     """By how many bytes the state has grown so far; negative if it has shrunk."""
     peak_growth_bytes = 0
@@ -100,7 +100,7 @@ class WorkingCopy(CommandCostMeter):
             self.growth_bytes += growth
             if self.growth_bytes > self.peak_growth_bytes:  # noqa: PLR1730 - max() takes three times as long
                 self.peak_growth_bytes = self.growth_bytes
-            if growth > self.encoding.large_value_bytes:
+            if growth > self.features.large_value_bytes:
                 # Add the estimated time for storing a long value. If the entry is a node of a
                 # collection's tree, value_at_time() gives None and nothing is added, because the
                 # tree accounts for its own nodes.

@@ -61,7 +61,7 @@ def classify_task_stage(
         created,
         has_active_job=has_active_job,
         # Old versions of the state machine let Python decide what is a letter or a digit.
-        uses_unicode_tables=after.encoding.uses_unicode_tables,
+        uses_unicode_tables=after.features.uses_unicode_tables,
     )
 
 

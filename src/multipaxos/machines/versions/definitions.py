@@ -26,7 +26,6 @@ from multipaxos.machines.declaring.command_parser import (
     try_parse_int,
 )
 from multipaxos.machines.declaring.declarations import DeclarationTable
-from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, StorageEncoding
 from multipaxos.machines.keyspace.entries import (
     ATTACHED,
     MILLISECOND,
@@ -39,19 +38,20 @@ from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.keyspace.injected_arguments import split_size_limit
 from multipaxos.machines.keyspace.keyspace import Keyspace, PreservedEntries
 from multipaxos.machines.keyspace.lock_revocation import flush_survivors
+from multipaxos.machines.keyspace.version_features import CURRENT_FEATURES, VersionFeatures
 from multipaxos.machines.state_machine import Command, CommandFailedError, Result
 from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX, SIZE_LIMIT_PREFIX
 from multipaxos.machines.version_gates import NEWEST_VERSION
-from multipaxos.machines.versions.encodings import (
-    ENCODING_V1,
-    ENCODING_V2_V3,
-    ENCODING_V4,
-    ENCODING_V5,
-    ENCODING_V6,
-    ENCODING_V7,
-    ENCODING_V8,
-    ENCODING_V9,
+from multipaxos.machines.versions.features import (
+    FEATURES_V1,
+    FEATURES_V2_V3,
+    FEATURES_V4,
+    FEATURES_V5,
+    FEATURES_V6,
+    FEATURES_V7,
+    FEATURES_V8,
+    FEATURES_V9,
 )
 
 
@@ -60,16 +60,16 @@ class MachineVersion(NamedTuple):
 
     commands: DeclarationTable
     """The declarations of its commands, by name."""
-    encoding: StorageEncoding
-    """How it stores bytes as text, and which limits it has."""
+    features: VersionFeatures
+    """Its text conversions, limits and feature flags."""
 
 
 _CURRENT_COMMANDS = table.COMMANDS
-VERSIONS = [MachineVersion(_CURRENT_COMMANDS, CURRENT_ENCODING)]
+VERSIONS = [MachineVersion(_CURRENT_COMMANDS, CURRENT_FEATURES)]
 """All versions, the oldest first."""
 
 
-def _add_older_version(command_names: str, encoding: StorageEncoding) -> DeclarationTable:
+def _add_older_version(command_names: str, features: VersionFeatures) -> DeclarationTable:
     """
     Add a version that is older than all versions defined so far, and return its table of commands.
 
@@ -78,7 +78,7 @@ def _add_older_version(command_names: str, encoding: StorageEncoding) -> Declara
     """
     later = VERSIONS[0].commands
     commands = DeclarationTable({name: later[name] for name in command_names.split()})
-    VERSIONS.insert(0, MachineVersion(commands, encoding))
+    VERSIONS.insert(0, MachineVersion(commands, features))
     return commands
 
 
@@ -110,22 +110,22 @@ _NAMES_V8 = f"""{_NAMES_V7} PRESENT GETBIT SETBIT BITCOUNT BITPOS BITOP PFADD PF
 
 # --------------------------------------------------------------------------------------- version 10
 
-COMMANDS_V10 = _add_older_version(_NAMES_V8, CURRENT_ENCODING)
+COMMANDS_V10 = _add_older_version(_NAMES_V8, CURRENT_FEATURES)
 
 # ---------------------------------------------------------------------------------------- version 9
 
-COMMANDS_V9 = _add_older_version(_NAMES_V8, ENCODING_V9)
+COMMANDS_V9 = _add_older_version(_NAMES_V8, FEATURES_V9)
 
 # ---------------------------------------------------------------------------------------- version 8
 
-COMMANDS_V8 = _add_older_version(_NAMES_V8, ENCODING_V8)
+COMMANDS_V8 = _add_older_version(_NAMES_V8, FEATURES_V8)
 COMMANDS_V8["BITFIELD_RO"] = replace(
     COMMANDS_V8["BITFIELD_RO"], usage="BITFIELD_RO key [GET encoding position]"
 )
 
 # ---------------------------------------------------------------------------------------- version 7
 
-COMMANDS_V7 = _add_older_version(_NAMES_V7, ENCODING_V7)
+COMMANDS_V7 = _add_older_version(_NAMES_V7, FEATURES_V7)
 for _name in ("XREADGROUP", "XTRIM"):
     # In a usage line, angle brackets let a required clause stand anywhere among the options. In
     # version 7, the clause had to come before the options, so remove the brackets.
@@ -151,17 +151,17 @@ COMMANDS_V7 |= {
 
 # ---------------------------------------------------------------------------------------- version 6
 
-COMMANDS_V6 = _add_older_version(_NAMES_V6, ENCODING_V6)
+COMMANDS_V6 = _add_older_version(_NAMES_V6, FEATURES_V6)
 _ONLY_DATABASE_ZERO = {"database": partial(parse_database, databases=range(1))}
 COMMANDS_V6["COPY"] = replace(COMMANDS_V6["COPY"], converters=_ONLY_DATABASE_ZERO)
 
 # ---------------------------------------------------------------------------------------- version 5
 
-COMMANDS_V5 = _add_older_version(_NAMES_V5, ENCODING_V5)
+COMMANDS_V5 = _add_older_version(_NAMES_V5, FEATURES_V5)
 
 # ---------------------------------------------------------------------------------------- version 4
 
-COMMANDS_V4 = _add_older_version(_NAMES_V4, ENCODING_V4)
+COMMANDS_V4 = _add_older_version(_NAMES_V4, FEATURES_V4)
 
 
 def without_size_limits(command: Command) -> Command:
@@ -178,7 +178,7 @@ def without_size_limits(command: Command) -> Command:
 
 # ---------------------------------------------------------------------------------------- version 3
 
-COMMANDS_V3 = _add_older_version(_NAMES_V3, ENCODING_V2_V3)
+COMMANDS_V3 = _add_older_version(_NAMES_V3, FEATURES_V2_V3)
 COMMANDS_V3["UNLOCK"] = replace(COMMANDS_V3["UNLOCK"], is_quota_exempt=False)
 for _name in ("SET", "GETEX", "EXPIREAT"):
     _converter = COMMANDS_V3[_name].syntax.converters["unix-seconds"]._replace(may_overflow=True)  # type: ignore[union-attr]
@@ -258,10 +258,10 @@ def _clear(preserved: PreservedEntries, keyspace: Keyspace, mode: str = "SYNC") 
 
 
 def _without_expiring_locks(
-    time: int, entries: Entries, indexed_keys: Entries, encoding: StorageEncoding
+    time: int, entries: Entries, indexed_keys: Entries, features: VersionFeatures
 ) -> Iterator[tuple[str, Entry]]:
     """Yield what survived a flush in version 3: held locks, but no unchanged entry with a TTL."""
-    surviving = flush_survivors(time, entries, indexed_keys, encoding)
+    surviving = flush_survivors(time, entries, indexed_keys, features)
     return (
         (key, entry) for key, entry in surviving if type(entry) is str or entry is not entries[key]
     )
@@ -301,7 +301,7 @@ def _refuse_unix_time(_: str) -> NoReturn:
 
 _NO_UNIX_TIMES = dict.fromkeys(("unix-seconds", "unix-milliseconds"), _refuse_unix_time)
 
-COMMANDS_V2 = _add_older_version(_NAMES_V2, ENCODING_V2_V3)
+COMMANDS_V2 = _add_older_version(_NAMES_V2, FEATURES_V2_V3)
 COMMANDS_V2 |= {
     name: replace(command, converters={**command.converters, **_NO_UNIX_TIMES})
     for name, command in COMMANDS_V2.items()
@@ -312,7 +312,7 @@ COMMANDS_V2.writes(*_FLUSH_USAGES)(partial(_clear, lambda *_: ()))
 
 # ---------------------------------------------------------------------------------------- version 1
 
-COMMANDS_V1 = _add_older_version(_NAMES_V1, ENCODING_V1)
+COMMANDS_V1 = _add_older_version(_NAMES_V1, FEATURES_V1)
 COMMANDS_V1["SET"] = replace(COMMANDS_V1["SET"], usage="SET key value [NX | XX] [GET]")
 
 

@@ -36,9 +36,9 @@ from multipaxos.machines.commands.waits import (
     resolve_last_ids,
 )
 from multipaxos.machines.keyspace.databases import database_entries, split_qualified_key
-from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING
 from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.keyspace.version_features import CURRENT_FEATURES
 from multipaxos.machines.pipelines import pack_pipeline
 from multipaxos.machines.state_machine import Failure
 from multipaxos.runtime.node.node import Node
@@ -240,7 +240,7 @@ class ServerWaiters:
         replica = self._server.replica
         database, key = split_qualified_key(key)
         entries = database_entries(replica.snapshot.value, database)
-        return Keyspace(entries, replica.time_to_read_at(), CURRENT_ENCODING), key
+        return Keyspace(entries, replica.time_to_read_at(), CURRENT_FEATURES), key
 
     def _schedule_pop(self, waiter: BlockedClient) -> None:
         """Schedule a pop for *waiter*, even if other waiters are ahead of it."""

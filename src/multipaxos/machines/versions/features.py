@@ -1,10 +1,10 @@
-"""How each old version stored bytes as text, and which limits it had."""
+"""The features of each old version: its text conversions, limits and feature flags."""
 
 from collections.abc import Callable
 from math import inf
 
 from multipaxos.machines import texts
-from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, StorageEncoding
+from multipaxos.machines.keyspace.version_features import CURRENT_FEATURES, VersionFeatures
 from multipaxos.machines.texts import escapes
 from multipaxos.machines.texts.sizes import (
     VALUE_BYTES_DEFAULT,
@@ -12,11 +12,11 @@ from multipaxos.machines.texts.sizes import (
     legacy_value_size,
 )
 
-ENCODING_V9 = CURRENT_ENCODING._replace(flush_preserves_valkeys=False)
+FEATURES_V9 = CURRENT_FEATURES._replace(flush_preserves_valkeys=False)
 
-ENCODING_V8 = ENCODING_V9._replace(has_legacy_cost_limits=True, batches_writes=False)
+FEATURES_V8 = FEATURES_V9._replace(has_legacy_cost_limits=True, batches_writes=False)
 
-BASE_ENCODING_V1_TO_V7 = ENCODING_V8._replace(
+BASE_FEATURES_V1_TO_V7 = FEATURES_V8._replace(
     value_from_bytes=texts.value_from_bytes,
     size_of=legacy_value_size,
     size_max=VALUE_BYTES_DEFAULT,
@@ -24,49 +24,49 @@ BASE_ENCODING_V1_TO_V7 = ENCODING_V8._replace(
     has_specific_size_errors=False,
 )
 """
-The common basis for the encodings of versions 1 to 7.
+The common basis for the features of versions 1 to 7.
 
 Its limit on the size of values is lower than in the newest version. A value is measured in its JSON
 form, including escapes.
 """
 
-ENCODING_V7 = BASE_ENCODING_V1_TO_V7._replace(uses_unicode_tables=True, has_compact_order=False)
+FEATURES_V7 = BASE_FEATURES_V1_TO_V7._replace(uses_unicode_tables=True, has_compact_order=False)
 """
-The encoding of version 7.
+The features of version 7.
 
 Its results could depend on the Unicode tables of a server's Python, and it did not imitate Redis'
 order of small collections.
 """
 
-ENCODING_V6 = ENCODING_V7._replace(large_value_bytes=inf, has_databases=False)
+FEATURES_V6 = FEATURES_V7._replace(large_value_bytes=inf, has_databases=False)
 """
-The encoding of version 6.
+The features of version 6.
 
 That version had only one database. Copying a long value to another key was free: it did not count
 against a request's limit on running time.
 """
 
-ENCODING_V5 = ENCODING_V6._replace(header_prefixes=())
-"""The encoding of version 5, which had no collections."""
+FEATURES_V5 = FEATURES_V6._replace(header_prefixes=())
+"""The features of version 5, which had no collections."""
 
-ENCODING_V4 = ENCODING_V5._replace(
+FEATURES_V4 = FEATURES_V5._replace(
     as_escaped=str, from_escaped=str, as_latin1=str, size_max=inf, waiter_search_cost_max=inf
 )
 """
-The encoding of version 4.
+The features of version 4.
 
 That version treated keys as characters, not bytes, when it matched them against patterns or
 appended suffixes to them. Only some of its commands enforced the limit on the size of values.
 """
 
 
-def _encoding_without_base64(
+def _features_without_base64(
     bytes_of: Callable[[str], bytes], value_of: Callable[[bytes], str]
-) -> StorageEncoding:
+) -> VersionFeatures:
     def length_of(text: str) -> int:
         return len(text if text.isascii() else bytes_of(text))
 
-    return ENCODING_V4._replace(
+    return FEATURES_V4._replace(
         bytes_of=bytes_of,
         value_from_bytes=value_of,
         as_value=str,
@@ -76,8 +76,8 @@ def _encoding_without_base64(
     )
 
 
-ENCODING_V2_V3 = _encoding_without_base64(escapes.bytes_of, escapes.text_of)
-"""The encoding of versions 2 and 3, which escaped the bytes of binary values and used no base64."""
+FEATURES_V2_V3 = _features_without_base64(escapes.bytes_of, escapes.text_of)
+"""The features of versions 2 and 3, which escaped the bytes of binary values and used no base64."""
 
-ENCODING_V1 = _encoding_without_base64(str.encode, bytes.decode)
-"""The encoding of version 1, whose values had to be valid UTF-8."""
+FEATURES_V1 = _features_without_base64(str.encode, bytes.decode)
+"""The features of version 1, whose values had to be valid UTF-8."""

@@ -1,7 +1,7 @@
 """
-How a version of the built-in state machines stores bytes as text, and which limits it has.
+What differs between versions of the built-in state machines, apart from their commands.
 
-Commands take the conversion functions and the limits from the :class:`StorageEncoding` of the
+Commands take the conversion functions and the limits from the :class:`VersionFeatures` of the
 running version, so the same command code can replay the log of any version. Bytes that are not
 valid UTF-8 are either encoded in base64 or escaped: see :mod:`multipaxos.machines.texts`.
 """
@@ -17,8 +17,8 @@ from multipaxos.machines.texts.sizes import (
 )
 
 
-class StorageEncoding(NamedTuple):
-    """The text conversions, limits and features of one version of the built-in state machines."""
+class VersionFeatures(NamedTuple):
+    """The text conversions, limits and feature flags of one version of the built-in machines."""
 
     bytes_of: Callable[[str], bytes] = texts.bytes_of
     value_from_bytes: Callable[[bytes], str] = compact_value_of
@@ -92,4 +92,4 @@ class StorageEncoding(NamedTuple):
         return self.from_escaped(self.as_escaped(key) + suffix)
 
 
-CURRENT_ENCODING = StorageEncoding()
+CURRENT_FEATURES = VersionFeatures()
