@@ -86,7 +86,7 @@ class Target:
 
 TARGETS = {
     "protocol": Target(
-        mutated=("chain/*.py", "strategies/*.py", "speed/*.py", "runtime/driver.py"),
+        mutated=("chain/*.py", "strategies/**/*.py", "speed/*.py", "runtime/driver.py"),
         tests=(
             *("tests/chain", "tests/strategies", "tests/test_composition.py"),
             *(

@@ -16,6 +16,7 @@ from multipaxos.composition import (
     compose,
     dependencies_of,
     describe_strategies,
+    layers_of,
     strategy_names,
     strategy_names_in,
 )
@@ -132,6 +133,16 @@ def test_strategies_are_composed_in_a_fixed_order() -> None:
     layers = [layer for layer in composed.__mro__ if layer in STRATEGIES.values()]
     assert layers == list(STRATEGIES.values())
     assert issubclass(composed, BaseReplicatedValue)
+
+
+def test_the_layers_of_a_strategy_stay_together() -> None:
+    layers = layers_of(STRATEGIES["expiry"])
+
+    order = compose(DEFAULT_STRATEGIES).mro()
+
+    first = order.index(layers[0])
+    assert len(layers) > 1
+    assert order[first : first + len(layers)] == layers
 
 
 def test_composing_no_strategies_gives_the_base_class() -> None:

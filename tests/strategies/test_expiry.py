@@ -31,6 +31,7 @@ from multipaxos.machines import find_machine
 from multipaxos.machines.keyspace import page_store
 from multipaxos.machines.state_machine import EXPIRED, Command
 from multipaxos.strategies import expiry
+from multipaxos.strategies.expiry import removal
 
 
 def running_cluster(*, master: bool = False, seed: int = 1) -> SimulatedCluster:
@@ -115,7 +116,7 @@ def test_an_attached_key_follows_a_lease_key_that_was_recreated_in_time(master: 
 
 @pytest.mark.parametrize("master", [False, True])
 def test_one_removal_follows_another_at_once(master: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(expiry, "REMOVALS_PER_LINK_MAX", 1)
+    monkeypatch.setattr(removal, "REMOVALS_PER_LINK_MAX", 1)
     cluster = running_cluster(master=master)
     execute(cluster, "A", "SET anchor x EX 60")
     for key in "abc":
@@ -164,7 +165,7 @@ def test_the_expiry_index_is_built_before_the_server_starts(
 
 def make_links_slow(cluster: SimulatedCluster, seconds: float, patch: pytest.MonkeyPatch) -> None:
     """Make the servers apply each link, and index its keys, in the background."""
-    patch.setattr(expiry, "INLINE_INDEX_KEYS_MAX", 0)
+    patch.setattr(removal, "INLINE_INDEX_KEYS_MAX", 0)
     for server in cluster.live():
         server.replica.background = SimulatedApplyThread(server, lambda _: seconds)
 
@@ -259,7 +260,7 @@ def test_if_the_leader_is_dead_another_server_removes_expired_keys() -> None:
 
 
 def test_a_master_removes_expired_keys_before_it_reads(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(expiry, "REMOVAL_DELAY_SECONDS", 10.0)
+    monkeypatch.setattr(removal, "REMOVAL_DELAY_SECONDS", 10.0)
     cluster = running_cluster(master=True)
     master = master_of(cluster)
     execute(cluster, master, "SET a 1 PX 500")
@@ -325,7 +326,7 @@ def test_pages_are_freed_after_a_restart_too(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_many_keys_are_removed_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(expiry, "REMOVALS_PER_LINK_MAX", 2)
+    monkeypatch.setattr(removal, "REMOVALS_PER_LINK_MAX", 2)
     monkeypatch.setattr(expiry_index, "BUCKET_SIZE_MAX", 2)
     cluster = running_cluster()
     for number in range(5):

@@ -26,7 +26,7 @@ from multipaxos.chain.expiry_index import ExpiryIndex
 from multipaxos.chain.links import Chosen, Refused, RequestID, Update
 from multipaxos.chain.messages import Envelope, Forward
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.composition import STRATEGIES, compose, strategy_names, strategy_names_in
+from multipaxos.composition import STRATEGIES, compose, layers_of, strategy_names, strategy_names_in
 from multipaxos.instruments.exploration.chain.events import split_at_save
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network import NetworkModel
@@ -453,7 +453,7 @@ def private_names(*layers: type) -> set[str]:
 def test_the_fast_path_uses_nothing_private_of_another_strategy(strategy: type) -> None:
     shared = private_names(*SpeedHooks.__mro__[:-1])
 
-    assert private_names(Express) & private_names(strategy) <= shared
+    assert private_names(Express) & private_names(*layers_of(strategy)) <= shared
 
 
 class OverridesReceive(BaseReplicatedValue):

@@ -11,7 +11,7 @@ from types import CodeType, FrameType, FunctionType
 from harness.virtual.cluster import Cluster
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.composition import ORDER
+from multipaxos.composition import ORDER, attributes_of
 
 
 def hook_order() -> str:
@@ -21,14 +21,14 @@ def hook_order() -> str:
         name
         for name in dir(BaseReplicatedValue)
         if name[0] != "_"
-        and any(isinstance(vars(strategy).get(name), FunctionType) for strategy in ORDER)
+        and any(isinstance(attributes_of(strategy).get(name), FunctionType) for strategy in ORDER)
     )
     rows = ["| hook | strategies, in call order | `express` bypasses |", "|---|---|---|"]
     for hook in hooks:
         codes = {
             f"`{mixin.strategy.name}`": method.__code__
             for mixin in ORDER
-            if (method := vars(mixin).get(hook))
+            if isinstance(method := attributes_of(mixin).get(hook), FunctionType)
         }
         with_base = codes | {"the base class": getattr(BaseReplicatedValue, hook).__code__}
         skipped = [name for name, code in with_base.items() if code in bypassed]

@@ -22,6 +22,7 @@ from multipaxos.composition import (
     STRATEGIES,
     TIMERS,
     UNREMOVABLE_STRATEGIES,
+    attributes_of,
     messages_of,
     strategy_names,
     timers_of,
@@ -101,7 +102,7 @@ def hooks() -> str:
         name
         for mixin in STRATEGIES.values()
         if mixin is not Express  # It handles whole events, and extends no hook.
-        for name, value in vars(mixin).items()
+        for name, value in attributes_of(mixin).items()
         if getattr(value, "__override__", False)
     } | {"may_propose", "receive_from_ahead"}  # Only users' strategies extend these.
     # These serve the fast path and heartbeats, which a user's strategy turns off.

@@ -120,7 +120,7 @@ RULES = (
         "twice, no matter who proposes.",
         invariant=NOTHING_ENDS_EARLY,
         paper="Leases (Gray and Cheriton), 2",
-        function="multipaxos.strategies.expiry:Expiring.record_proposal_time",
+        function="multipaxos.strategies.expiry.clock:ChainClock.record_proposal_time",
         mark="elapsed = self._elapsed_microseconds",
     ),
 )
