@@ -12,8 +12,8 @@ show the same facts, and most verdicts come from a cache.
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
-from operator import itemgetter
-from typing import TypeAlias, TypeVar
+from operator import attrgetter
+from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 from composable_paxos import LOWEST, Accept, Accepted, PeerID, Prepare, Promise, ProposalID, Quorums
 from multipaxos.chain.links import DurableState, EarlyVote, Link, tag_of
@@ -33,14 +33,20 @@ from multipaxos.instruments.invariants.vote_records import ChosenLink
 from multipaxos.instruments.invariants.votes import VoteTracker
 from multipaxos.speed.pipelining import AcceptedEarly
 
-T = TypeVar("T")
+Vote: TypeAlias = ProposalID | Accept | Accepted | EarlyVote | AcceptedEarly
+V = TypeVar("V", bound=Vote)
 
-CheckResult: TypeAlias = tuple[InvariantViolation | None, tuple[tuple[int, Link], ...]]
-"""A step's violation or None, and the links that became chosen in the step."""
+
+class CheckResult(NamedTuple):
+    """The verdict on a step."""
+
+    violation: InvariantViolation | None = None
+    chosen: tuple[tuple[int, Link], ...] = ()
+    """The links that became chosen in the step, each with its number."""
 
 
 @dataclass(frozen=True, slots=True)
-class VoteFact:
+class VoteFact(Generic[V]):
     """
     A *vote* of the server *uid* on *link*, cast in the given *incarnation* of its disk.
 
@@ -51,10 +57,10 @@ class VoteFact:
     link: int
     uid: PeerID
     incarnation: int
-    vote: ProposalID | Accept | Accepted | EarlyVote | AcceptedEarly
+    vote: V
 
 
-def facts_on_disk(disk: DurableState, uid: PeerID, incarnation: int) -> Iterator[VoteFact]:
+def facts_on_disk(disk: DurableState, uid: PeerID, incarnation: int) -> Iterator[VoteFact[Any]]:
     """Yield the votes on the *disk* of *uid*, which is in the given *incarnation*."""
     saved = disk.acceptor
     yield VoteFact(disk.instance, uid, incarnation, saved.promised_id)
@@ -65,7 +71,7 @@ def facts_on_disk(disk: DurableState, uid: PeerID, incarnation: int) -> Iterator
         yield VoteFact(vote.link, uid, incarnation, vote)
 
 
-def facts_in_message(envelope: Envelope, incarnation: int) -> Iterator[VoteFact]:
+def facts_in_message(envelope: Envelope, incarnation: int) -> Iterator[VoteFact[Any]]:
     """Yield the votes that *envelope* shows. *incarnation* is that of its sender's disk."""
     link = envelope.instance
     message = envelope.message
@@ -78,47 +84,61 @@ def facts_in_message(envelope: Envelope, incarnation: int) -> Iterator[VoteFact]
         yield VoteFact(message.link, uid, incarnation, message)
 
 
-def replay_facts(votes: VoteTracker, link: int, facts: Collection[VoteFact]) -> None:
+def replay_facts(votes: VoteTracker, link: int, facts: Collection[VoteFact[Any]]) -> None:
     """Feed *votes* all *facts* about *link* from before a step."""
-
-    def facts_of_type(kind: type[T]) -> list[tuple[T, PeerID, int]]:
-        return [
-            (fact.vote, fact.uid, fact.incarnation) for fact in facts if isinstance(fact.vote, kind)
-        ]
-
-    accepted = facts_of_type(Accepted)
-    proposals = [(accept.proposal_id, accept.value) for accept, _, _ in facts_of_type(Accept)]
+    acceptances = _facts_of_type(Accepted, facts)
+    accepts = [fact.vote for fact in _facts_of_type(Accept, facts)]
     # If an acceptance carries no value, an Accept or another acceptor's disk supplies it. If
     # neither does, all receivers have moved past the link, and the history holds its chosen value.
-    value_by_proposal = dict(proposals) | {
-        acceptance.proposal_id: acceptance.value
-        for acceptance, _, _ in accepted
-        if acceptance.value is not None
-    }
-    for proposal_id, value in sorted((*proposals, *value_by_proposal.items()), key=itemgetter(0)):
+    accepted = [fact.vote for fact in acceptances if fact.vote.value is not None]
+    value_by_proposal = {accept.proposal_id: accept.value for accept in accepts}
+    value_by_proposal |= {vote.proposal_id: vote.value for vote in accepted}
+    # Keep every Accept, so that two values under one proposal are noticed.
+    proposals = [(accept.proposal_id, accept.value) for accept in accepts]
+    proposals += value_by_proposal.items()
+    for proposal_id, value in sorted(proposals, key=_proposal_id_of):
         votes.record_ballot_value(link, proposal_id, value)
-    by_tag = {tag_of(vote.value): vote for vote, _, _ in facts_of_type(EarlyVote)}
-    early = [
-        (tag_of(vote.value), uid, incarnation)
-        for vote, uid, incarnation in facts_of_type(EarlyVote)
-    ]
-    early += [
-        (message.tag, uid, incarnation)
-        for message, uid, incarnation in facts_of_type(AcceptedEarly)
-    ]
-    for tag, uid, incarnation in sorted(early, key=itemgetter(0, 1)):
-        if tag in by_tag:
-            votes.record_early_vote(by_tag[tag], uid, incarnation=incarnation)
-    for vote, uid, incarnation in sorted(accepted, key=lambda item: (item[0].proposal_id, item[1])):
+    _replay_early_votes(votes, facts)
+    for fact in sorted(acceptances, key=attrgetter("vote.proposal_id", "uid")):
+        vote = fact.vote
         if vote.proposal_id in value_by_proposal:
             votes.record_acceptance(
-                link, vote.proposal_id, vote.value, uid, incarnation=incarnation
+                link, vote.proposal_id, vote.value, fact.uid, incarnation=fact.incarnation
             )
-    for proposal_id, uid, incarnation in sorted(facts_of_type(ProposalID), key=itemgetter(1, 0)):
+    _replay_promises(votes, link, facts)
+
+
+def _replay_early_votes(votes: VoteTracker, facts: Collection[VoteFact[Any]]) -> None:
+    """Feed *votes* the early votes in *facts* whose value is still on some disk."""
+    on_disk = _facts_of_type(EarlyVote, facts)
+    vote_by_tag = {tag_of(fact.vote.value): fact.vote for fact in on_disk}
+    early_votes: list[VoteFact[Any]] = [*on_disk, *_facts_of_type(AcceptedEarly, facts)]
+    for fact in sorted(early_votes, key=lambda fact: (_tag_in(fact.vote), fact.uid)):
+        vote = vote_by_tag.get(_tag_in(fact.vote))
+        if vote is not None:
+            votes.record_early_vote(vote, fact.uid, incarnation=fact.incarnation)
+
+
+def _replay_promises(votes: VoteTracker, link: int, facts: Collection[VoteFact[Any]]) -> None:
+    for fact in sorted(_facts_of_type(ProposalID, facts), key=attrgetter("uid", "vote")):
+        proposal_id = fact.vote
         if proposal_id > LOWEST:
-            votes.record_voter(link, proposal_id, uid, incarnation=incarnation)
-            votes.record_promise(link, proposal_id, uid, incarnation=incarnation)
-            votes.record_promise_delivery(link, proposal_id, uid)
+            votes.record_voter(link, proposal_id, fact.uid, incarnation=fact.incarnation)
+            votes.record_promise(link, proposal_id, fact.uid, incarnation=fact.incarnation)
+            votes.record_promise_delivery(link, proposal_id, fact.uid)
+
+
+def _facts_of_type(kind: type[V], facts: Iterable[VoteFact[Any]]) -> list[VoteFact[V]]:
+    return [fact for fact in facts if isinstance(fact.vote, kind)]
+
+
+def _proposal_id_of(proposal: tuple[ProposalID, Link]) -> ProposalID:
+    proposal_id, _value = proposal
+    return proposal_id
+
+
+def _tag_in(vote: EarlyVote | AcceptedEarly) -> str:
+    return tag_of(vote.value) if isinstance(vote, EarlyVote) else vote.tag
 
 
 class CachedChecker:
@@ -134,7 +154,7 @@ class CachedChecker:
             throwaway = throwaway_server(server.runner.replica_class, initial_members)
             self.quorums.set_policy(uid, throwaway.choose_quorums)
         self._verdicts: dict[object, CheckResult] = {}
-        self._facts = Numbering[VoteFact]()
+        self._facts = Numbering[VoteFact[Any]]()
         """The known facts, each with the number of its bit."""
         self._facts_by_link: dict[int, int] = {}
         """For each link, the bit set of the facts about it."""
@@ -165,7 +185,7 @@ class CachedChecker:
         """Return the verdict on a server's *outcome*, given *history* and the known facts."""
         step = outcome.step
         if step.failure is not None:
-            return step.failure, ()
+            return CheckResult(violation=step.failure)
         key = (
             server_index,
             step.effects_number,  # Equal for steps that look the same to the checkers.
@@ -204,19 +224,19 @@ class CachedChecker:
             for link in outcome.links:
                 facts = self._from_bit_set(fact_bits & self.facts_about_links((link,)))
                 replay_facts(invariants.votes, link, facts)
-            newly_chosen.clear()
+            newly_chosen.clear()  # These links were chosen before the step.
             uid = self.bounds.uids[server_index]
             self._check_transition(invariants, uid, outcome.step, history)
         except InvariantViolation as violation:
-            return violation, ()
-        return None, tuple((chosen.link, chosen.value) for chosen in newly_chosen)
+            return CheckResult(violation=violation)
+        return CheckResult(chosen=tuple((chosen.link, chosen.value) for chosen in newly_chosen))
 
     def _check_transition(
         self, invariants: Invariants, uid: PeerID, step: Transition, history: RunHistory
     ) -> None:
         """Check *step* of server *uid*, which follows *history*. Raises InvariantViolation."""
         disk = invariants.disks[uid]
-        disk.state, _ = step.outboxes[0]
+        disk.state = step.disk_before
         disk.life = step.disk_losses  # The disk's incarnation.
         check = ServerCheck(invariants, uid, disk)
         for _, outbox in step.outboxes:
@@ -241,14 +261,15 @@ class CachedChecker:
         facts = facts_on_disk(process.disk, server.runner.membership.uid, process.disk_losses)
         fact_bits = self._to_bit_set(facts)
         facts_by_message = self._facts_by_message[server.index]
+        # Add the facts of the messages that were discovered since the last call.
         for index in range(len(facts_by_message), len(server.messages)):
             facts = facts_in_message(server.messages[index], server.sender_disk_losses[index])
             facts_by_message.append(self._to_bit_set(facts))
-        for bit in single_bits(local_state.inbox):
-            fact_bits |= facts_by_message[bit.bit_length() - 1]
+        for index in _bit_positions(local_state.inbox):
+            fact_bits |= facts_by_message[index]
         return fact_bits
 
-    def _to_bit_set(self, facts: Iterable[VoteFact]) -> int:
+    def _to_bit_set(self, facts: Iterable[VoteFact[Any]]) -> int:
         bits = 0
         for fact in facts:
             bit = 1 << self._facts[fact]
@@ -259,5 +280,10 @@ class CachedChecker:
             bits |= bit
         return bits
 
-    def _from_bit_set(self, bits: int) -> list[VoteFact]:
-        return [self._facts.by_number[bit.bit_length() - 1] for bit in single_bits(bits)]
+    def _from_bit_set(self, bits: int) -> list[VoteFact[Any]]:
+        return [self._facts.by_number[number] for number in _bit_positions(bits)]
+
+
+def _bit_positions(bits: int) -> list[int]:
+    """Return the position of each set bit of *bits*, lowest first."""
+    return [bit.bit_length() - 1 for bit in single_bits(bits)]

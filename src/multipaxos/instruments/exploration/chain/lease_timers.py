@@ -24,6 +24,9 @@ LEASE_TIMERS = frozenset({*OWN_LEASE_TIMERS, Timer.FOREIGN_LEASE})
 
 ROUNDING_SECONDS = 1e-9
 
+NO_TIMER_RUNS = 0
+"""The number of the initial timer state."""
+
 
 class TimerState(NamedTuple):
     """
@@ -59,7 +62,13 @@ TimerUpdate: TypeAlias = tuple[int, tuple[TimerChange, ...]]
 
 def timer_bit(server: int, lease_timer: Timer) -> int:
     """Return the bit of the *server*'s *lease_timer*."""
-    return 1 << (2 * server + OWN_LEASE_TIMERS.index(lease_timer))
+    return 1 << (len(OWN_LEASE_TIMERS) * server + OWN_LEASE_TIMERS.index(lease_timer))
+
+
+def servers_with_timers(timers: int) -> list[int]:
+    """Return the index of each server that has a lease timer in the bit set *timers*."""
+    positions = (position for position in range(timers.bit_length()) if timers >> position & 1)
+    return sorted({position // len(OWN_LEASE_TIMERS) for position in positions})
 
 
 def timer_change(timer: Timer, seconds: float | None) -> TimerChange:
@@ -76,7 +85,7 @@ class LeaseTimerModel:
         self._slowest_to_fastest = (1 - rate_error) / (1 + rate_error)
         idle = TimerState(0, (0,) * servers, (0.0,) * (len(OWN_LEASE_TIMERS) * servers))
         self._states = Numbering(idle)
-        """The known timer states, by number. In state 0, no timer runs."""
+        """The known timer states, by number."""
         self._updates = Numbering[TimerUpdate]((0, ()))
         """The known updates, by number. Update 0 changes nothing."""
         self.next_state = cache(self._next_state)

@@ -32,7 +32,11 @@ from multipaxos.instruments.exploration.chain.history import (
     find_linearizability_violation,
     initial_calls,
 )
-from multipaxos.instruments.exploration.chain.lease_timers import LeaseTimerModel
+from multipaxos.instruments.exploration.chain.lease_timers import (
+    NO_TIMER_RUNS,
+    LeaseTimerModel,
+    servers_with_timers,
+)
 from multipaxos.instruments.exploration.chain.process import ProcessState
 from multipaxos.instruments.exploration.chain.server import ChainServer
 from multipaxos.instruments.exploration.chain.states import EventOutcome, Transition
@@ -43,7 +47,14 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.speed.pipelining import Pipelining
 
 State: TypeAlias = tuple[int, ...]
-"""Interned ids: each server's local state, then the lease timers (-2) and the history (-1)."""
+"""
+The numbers of each server's local state, then of the lease timers' state and of the history.
+
+A search keeps millions of states, so a state is a flat tuple. Index it with a server's index,
+TIMERS or HISTORY.
+"""
+TIMERS = -2
+HISTORY = -1
 
 Action: TypeAlias = tuple[int, Event]
 """A server's index, and the event that happens to it."""
@@ -70,6 +81,7 @@ class ChainModel(Model[State, Action]):
             (first_server, ClientRequest(request_id, command, since))
             for first_server, request_id, command in bounds.requests
         ]
+        """The clients' requests, each with the index of the server that gets it first."""
         self.prologue: list[Action] = []
         """The events before the initial state."""
         self._history_numbers = Numbering[RunHistory]()
@@ -101,34 +113,37 @@ class ChainModel(Model[State, Action]):
             for receiver, messages in step.messages:
                 numbers[receiver] = self.servers[receiver].receive(numbers[receiver], messages)
         history = self._history_numbers[RunHistory(calls=initial_calls(self.bounds))]
-        initial_lease_timers = 0
-        state: State = (*numbers, initial_lease_timers, history)
+        state: State = (*numbers, NO_TIMER_RUNS, history)
         if self.bounds.elected:
             state = self._elect_first_server(state)
         return [state]
 
     def _elect_first_server(self, state: State) -> State:
         """Elect the first server, deliver all messages, and return the resulting state."""
-        (state,) = [
-            successor
-            for candidate, successor in self._enabled_transitions(state)
-            if candidate == (0, FireTimer(Timer.ELECTION))
-        ]
-        self.prologue = [(0, FireTimer(Timer.ELECTION))]
-        while arrivals := [
-            (candidate, successor)
-            for candidate, successor in self._enabled_transitions(state)
-            if isinstance(candidate[1], Receive) and successor != state
-        ]:
-            action, state = arrivals[0]
+        election: Action = (0, FireTimer(Timer.ELECTION))
+        transitions = self._enabled_transitions(state)
+        (state,) = [successor for action, successor in transitions if action == election]
+        self.prologue = [election]
+        while delivery := self._next_delivery(state):
+            action, state = delivery
             self.prologue.append(action)
-        history = replace(self.histories[state[-1]], timer_firings=0)
-        return (*state[:-1], self._history_numbers[history])
+        # This election does not count against the bound on timer firings.
+        history = replace(self.histories[state[HISTORY]], timer_firings=0)
+        return (*state[:HISTORY], self._history_numbers[history])
+
+    def _next_delivery(self, state: State) -> tuple[Action, State] | None:
+        """Return the first delivery of a message that changes *state*, with the resulting state."""
+        deliveries = [
+            ((server_index, event), successor)
+            for (server_index, event), successor in self._enabled_transitions(state)
+            if isinstance(event, Receive) and successor != state
+        ]
+        return deliveries[0] if deliveries else None
 
     @override
     def successors(self, state: State) -> Iterator[tuple[Action, State]]:
         """Yield each enabled action, with the state that it leads to."""
-        history = self.histories[state[-1]]
+        history = self.histories[state[HISTORY]]
         firings_max = self.bounds.firings
         may_fire = firings_max is None or history.timer_firings < firings_max
         return self._enabled_transitions(state, may_fire=may_fire)
@@ -136,20 +151,16 @@ class ChainModel(Model[State, Action]):
     def _enabled_transitions(
         self, state: State, *, may_fire: bool = True
     ) -> Iterator[tuple[Action, State]]:
-        history = self.histories[state[-1]]
+        history = self.histories[state[HISTORY]]
         if history.violation:
             return
-        expired_timers = ~self.lease_timers.running(state[-2])
+        expired_timers = ~self.lease_timers.running(state[TIMERS])
         facts_by_server = self.checker.facts_by_server(state)  # Bit sets of the visible votes.
         all_facts = reduce(or_, facts_by_server)
-        may_crash = history.crashes < self.bounds.crashes
-        used_up: set[type] = set() if may_crash else {Restart}
-        if history.disk_losses >= self.bounds.losses:
-            used_up.add(LoseDisk)
-        if history.handovers >= self.bounds.handovers:
-            used_up.add(HandOver)
+        used_up = self._used_up_events(history)
+        may_crash = Restart not in used_up
         for server_index, server in enumerate(self.servers):
-            facts = facts_by_server[server_index], all_facts
+            own_facts = facts_by_server[server_index]
             for outcome, local_state in server.outcomes(state[server_index]):
                 event = outcome.event
                 # needs_timer is the bit of a lease timer that must still run for this event.
@@ -161,29 +172,40 @@ class ChainModel(Model[State, Action]):
                     and event.timer not in UNCOUNTED_TIMERS  # Exempt from the bound on firings.
                 ):
                     continue
-                successor = self._next_state(state, server_index, outcome, local_state, facts)
+                successor = self._next_state(
+                    state, server_index, outcome, local_state, own_facts, all_facts
+                )
                 yield (server_index, event), successor
-            for call in self._possible_calls(server_index, state[-1]):
+            for call in self._possible_calls(server_index, state[HISTORY]):
                 outcomes = server.call_outcomes(state[server_index], call, may_crash=may_crash)
                 for outcome, local_state in outcomes:
-                    successor = self._next_state(state, server_index, outcome, local_state, facts)
+                    successor = self._next_state(
+                        state, server_index, outcome, local_state, own_facts, all_facts
+                    )
                     yield (server_index, outcome.event), successor
+
+    def _used_up_events(self, history: RunHistory) -> set[type]:
+        """Return the types of events that have reached their bound in *history*."""
+        used_up: set[type] = set()
+        if history.crashes >= self.bounds.crashes:
+            used_up.add(Restart)
+        if history.disk_losses >= self.bounds.losses:
+            used_up.add(LoseDisk)
+        if history.handovers >= self.bounds.handovers:
+            used_up.add(HandOver)
+        return used_up
 
     @override
     def violation(self, state: State) -> InvariantViolation | None:
         """Return a violation if two servers hold a lease, or if the history has a violation."""
         trusted = self._trusted_leases(state)
-        if trusted & (trusted - 1):  # More than one bit is set. Each server has two bits.
-            lease_holders = [
-                uid
-                for server_index, uid in enumerate(self.bounds.uids)
-                if trusted >> 2 * server_index & 3
-            ]
+        if trusted.bit_count() > 1:
+            lease_holders = [self.bounds.uids[index] for index in servers_with_timers(trusted)]
             try:
                 check_single_lease_holder(lease_holders)
             except InvariantViolation as violation:
                 return violation
-        return self._history_violation(state[-1])
+        return self._history_violation(state[HISTORY])
 
     def _sometimes_properties(self) -> Iterator[tuple[str, Callable[[State], bool]]]:
         """Yield what must happen in some run, or the bounds are too small to show much."""
@@ -192,7 +214,7 @@ class ChainModel(Model[State, Action]):
         if self.bounds.master:
             yield "a server trusts a lease", lambda state: bool(self._trusted_leases(state))
         if self.bounds.master and self.bounds.links > 1:
-            yield "a master uses number 1", self._uses_number_one
+            yield "a master uses number 1", self._uses_masters_number
         if self.bounds.master and self.bounds.links > 1 and self._can_change_master():
             yield "mastership passes to another server", self._has_master_changed
         if self.bounds.joins or self.bounds.losses:  # A server is added, or loses its disk.
@@ -205,9 +227,9 @@ class ChainModel(Model[State, Action]):
         return bool(self.bounds.handovers) or has_competitor
 
     def _has_answered_call(self, state: State) -> bool:
-        return any(call.outcome is not None for call in self.histories[state[-1]].calls)
+        return any(call.outcome is not None for call in self.histories[state[HISTORY]].calls)
 
-    def _uses_number_one(self, state: State) -> bool:
+    def _uses_masters_number(self, state: State) -> bool:
         """Return whether a server has accepted the proposal number reserved for the master."""
         return any(
             process.disk.acceptor.accepted_id.number == MASTERS_NUMBER
@@ -215,7 +237,7 @@ class ChainModel(Model[State, Action]):
         )
 
     def _has_master_changed(self, state: State) -> bool:
-        chosen = self.histories[state[-1]].chosen
+        chosen = self.histories[state[HISTORY]].chosen
         return len({link.uid for _, link in chosen if isinstance(link, NewMaster)}) > 1
 
     def _has_new_member(self, state: State) -> bool:
@@ -231,7 +253,7 @@ class ChainModel(Model[State, Action]):
 
     def _has_restarted_mid_link(self, state: State) -> bool:
         """Return whether a restarted server has accepted a value for the link in progress."""
-        return bool(self.histories[state[-1]].crashes) and any(
+        return bool(self.histories[state[HISTORY]].crashes) and any(
             process.disk.acceptor.accepted_id > LOWEST and process.restarts
             for process in self._processes(state)
         )
@@ -247,7 +269,7 @@ class ChainModel(Model[State, Action]):
         trusted = 0
         for server, local_state in zip(self.servers, state, strict=False):
             trusted |= server.local_states[local_state].trusted_lease
-        return trusted & self.lease_timers.running(state[-2])
+        return trusted & self.lease_timers.running(state[TIMERS])
 
     # -- after an event ----------------------------------------------------------------------------
 
@@ -257,14 +279,14 @@ class ChainModel(Model[State, Action]):
         server_index: int,
         outcome: EventOutcome,
         local_state: int,
-        facts: tuple[int, int],
+        own_facts: int,
+        all_facts: int,
     ) -> State:
         """
         Return the successor of *state* in which *outcome* takes a server to *local_state*.
 
-        *facts* has two bit sets of votes: those visible at this server, and at all servers.
+        *own_facts* and *all_facts* are bit sets of the votes that this server and all servers show.
         """
-        count = self.bounds.servers
         step = outcome.step
         next_state = list(state)
         next_state[server_index] = local_state
@@ -274,13 +296,16 @@ class ChainModel(Model[State, Action]):
             changed.append(receiver)
         self._send_stateless_replies(next_state, changed)
         if step.timer_update:
-            next_state[count] = self.lease_timers.next_state(state[count], step.timer_update)
-        relevant_facts = facts[step.needs_all_votes] & self.checker.facts_about_links(outcome.links)
-        history = outcome.next_histories.get((state[-1], relevant_facts))
+            timers = state[TIMERS]
+            next_state[TIMERS] = self.lease_timers.next_state(timers, step.timer_update)
+        facts = all_facts if step.needs_all_votes else own_facts
+        relevant_facts = facts & self.checker.facts_about_links(outcome.links)
+        cache_key = state[HISTORY], relevant_facts
+        history = outcome.next_histories.get(cache_key)
         if history is None:
             history = self._check_and_extend_history(state, server_index, outcome, relevant_facts)
-            outcome.next_histories[state[-1], relevant_facts] = history
-        next_state[-1] = history
+            outcome.next_histories[cache_key] = history
+        next_state[HISTORY] = history
         return tuple(next_state)
 
     def _send_stateless_replies(self, next_state: list[int], changed: list[int]) -> None:
@@ -295,7 +320,7 @@ class ChainModel(Model[State, Action]):
             for receiver, messages in replies:
                 server = servers[receiver]
                 before = next_state[receiver]
-                if messages & ~server.local_states[before].inbox:
+                if messages & ~server.local_states[before].inbox:  # Some message is new.
                     next_state[receiver] = server.receive(before, messages)
                     if next_state[receiver] != before:
                         changed.append(receiver)
@@ -303,10 +328,11 @@ class ChainModel(Model[State, Action]):
     def _check_and_extend_history(
         self, state: State, server_index: int, outcome: EventOutcome, relevant_facts: int
     ) -> int:
-        history = self.histories[state[-1]]
+        """Check *outcome* against the invariants, and return the number of the next history."""
+        history = self.histories[state[HISTORY]]
         violation, chosen = self.checker.check(server_index, outcome, history, relevant_facts)
         if isinstance(outcome.event, Receive) and not (outcome.step.answers or violation or chosen):
-            return state[-1]
+            return state[HISTORY]
         history = self._count_against_bounds(history, server_index, outcome.event)
         for answer in outcome.step.answers:
             call, _ = self.bounds.find_request(answer.request_id)
@@ -340,16 +366,17 @@ class ChainModel(Model[State, Action]):
             case _:
                 return history
 
-    def _find_calls(self, server: int, history: int) -> list[ClientRequest]:
-        """Return the calls that clients may still make at *server* after the *history*."""
+    def _find_calls(self, server_index: int, history_number: int) -> list[ClientRequest]:
+        """Return the calls that clients may still make at a server, after the given history."""
+        history = self.histories[history_number]
         return [
             call
-            for number, (first, call) in enumerate(self.calls)
-            if self.histories[history].may_call(number, server, self.bounds, first)
+            for call_index, (first_server, call) in enumerate(self.calls)
+            if history.may_call(call_index, server_index, self.bounds, first_server)
         ]
 
-    def _find_violation(self, history: int) -> InvariantViolation | None:
-        violation_arguments = self.histories[history].violation
-        if violation_arguments:
-            return InvariantViolation(*violation_arguments)
-        return find_linearizability_violation(self.histories[history], self.bounds)
+    def _find_violation(self, history_number: int) -> InvariantViolation | None:
+        history = self.histories[history_number]
+        if history.violation:
+            return InvariantViolation(*history.violation)
+        return find_linearizability_violation(history, self.bounds)

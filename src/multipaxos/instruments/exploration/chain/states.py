@@ -46,6 +46,12 @@ class Transition:
         # After a disk loss, only the other servers have evidence of this server's earlier votes.
         self.needs_all_votes = self.affects_votes or bool(self.answers) or self.disk_losses > 0
 
+    @property
+    def disk_before(self) -> DurableState:
+        """The state on disk before the event."""
+        disk, _outbox = self.outboxes[0]
+        return disk
+
 
 @dataclass(slots=True)
 class EventOutcome:
