@@ -54,19 +54,28 @@ The size in bytes of the largest link that is decoded in one go.
 A link that holds only short requests is never larger than this. A larger link may therefore hold a
 large request, so it is decoded in chunks.
 """
-LINKS_MAX = 8
+CACHE_BYTES_MAX = 8 * 2**20
 """
-The approximate capacity, in MiB, of the cache of encoded links. The newest link is not counted.
+The approximate capacity of the cache of encoded links. The newest link is not counted.
 
 A server saves each link and also sends it to several peers. The cache lets it encode the link only
 once for all of these uses.
 """
 CACHED_LINKS_MAX = 64
 """The maximum number of cached links: enough for all that a master may propose at once."""
-_CACHE_BYTES = LINKS_MAX * 2**20
-_SMALL_LINK_BYTES = _CACHE_BYTES // CACHED_LINKS_MAX
+_SMALL_LINK_BYTES = CACHE_BYTES_MAX // CACHED_LINKS_MAX
+"""Links of up to this size cannot exceed the cache's capacity in bytes."""
+
+
+class _CachedLink(msgspec.Struct):
+    """An entry of the cache. A Struct is quicker to build than a dataclass."""
+
+    link: links.Link
+    encoded: bytes
+
 
 to_proposal_id: Callable[[wire.Proposal], ProposalID] = partial(tuple.__new__, ProposalID)
+"""Converts a proposal's id from its wire form, more quickly than ``ProposalID(*proposal)``."""
 _NULL = msgspec.Raw(b"null")
 _LINK_TYPES: dict[Any, Any] = {
     wire.WireFounding: links.Founding,  # The first link, which creates the cluster.
@@ -83,7 +92,7 @@ Held while a large link is encoded, so that two threads do not both encode the s
 
 That could happen when one thread saves the link while another thread sends it.
 """
-_link_cache: OrderedDict[int, tuple[links.Link, bytes]] = OrderedDict()
+_link_cache: OrderedDict[int, _CachedLink] = OrderedDict()
 """
 The cache of encoded links. The key is ``id(link)``, which is unique while the link is in here.
 """
@@ -95,35 +104,42 @@ The cache of encoded links. The key is ``id(link)``, which is unique while the l
 def encode_link(link: links.Link) -> bytes:
     """Return *link* as JSON; raise MalformedDatagramError if it cannot be encoded."""
     if cached := _link_cache.get(id(link)):
-        return cached[1]
+        return cached.encoded
     try:
         return _encode_small_link(link)
     except SlowEncodingError:
         with _large_encoding_lock:
-            cached = _link_cache.get(id(link))
-            return cached[1] if cached else _add_to_cache(link, to_json(link_to_wire(link)))
+            # Another thread may have encoded the link while this thread waited.
+            if cached := _link_cache.get(id(link)):
+                return cached.encoded
+            return _add_to_cache(link, to_json(link_to_wire(link)))
 
 
 def _encode_small_link(link: links.Link) -> bytes:
+    """Encode and cache *link*; raise SlowEncodingError if it is too large to encode in one go."""
     return _add_to_cache(link, to_json(link_to_wire(link), fail_if_slow=True))
 
 
-def decode_link(written: bytes) -> links.Link:
-    """Decode the link in *written*, or raise MalformedDatagramError."""
-    is_large = len(written) > BATCH_BYTES_MAX
-    wire_link = decode(written, _large_link_decoder) if is_large else decode(written, _link_decoder)
-    link = link_from_wire(wire_link)
-    _add_to_cache(link, written)
+def decode_link(encoded: bytes) -> links.Link:
+    """Decode the link in *encoded*, or raise MalformedDatagramError."""
+    if len(encoded) > BATCH_BYTES_MAX:
+        link = link_from_wire(decode(encoded, _large_link_decoder))
+    else:
+        link = link_from_wire(decode(encoded, _link_decoder))
+    _add_to_cache(link, encoded)
     return link
 
 
 def _add_to_cache(link: links.Link, encoded: bytes) -> bytes:
-    _link_cache[id(link)] = (link, encoded)
+    """Cache *link*, evict the oldest links if the cache is full, and return *encoded*."""
+    _link_cache[id(link)] = _CachedLink(link, encoded)
     if len(_link_cache) > CACHED_LINKS_MAX:
         _link_cache.popitem(last=False)
-    # Estimate the cache's size by assuming that the older links are as large as this link.
-    while len(encoded) > _SMALL_LINK_BYTES and (len(_link_cache) - 1) * len(encoded) > _CACHE_BYTES:
-        _link_cache.popitem(last=False)
+    if len(encoded) > _SMALL_LINK_BYTES:
+        # Estimate the cache's size by assuming that the older links are as large as this link.
+        older_links_max = CACHE_BYTES_MAX // len(encoded)
+        while len(_link_cache) > older_links_max + 1:
+            _link_cache.popitem(last=False)
     return encoded
 
 
@@ -131,7 +147,7 @@ def link_to_raw(link: links.Link) -> msgspec.Raw:
     """Return *link* as raw JSON, to be embedded in another structure."""
     cached = _link_cache.get(id(link))
     try:
-        return raw_json(cached[1] if cached else _encode_small_link(link))
+        return raw_json(cached.encoded if cached else _encode_small_link(link))
     except SlowEncodingError:
         return deferred_json(lambda: [encode_link(link)])
 
@@ -143,9 +159,9 @@ def link_from_raw(raw: msgspec.Raw) -> links.Link:
     A large link is first looked up in the cache, because several peers may send the same one.
     """
     if len(raw) > _SMALL_LINK_BYTES:
-        for link, encoded in [*_link_cache.values()]:
-            if msgspec.Raw(encoded) == raw:
-                return link
+        for cached in list(_link_cache.values()):  # A copy: other threads change the cache.
+            if msgspec.Raw(cached.encoded) == raw:
+                return cached.link
     encoded = bytes(raw) if len(raw) <= LARGE_MESSAGE_BYTES else copy_in_chunks(raw)
     return decode_link(encoded)
 
@@ -167,7 +183,9 @@ def update_to_wire(update: links.Update) -> wire.WireUpdate:
     """Convert *update* to its wire form, and check it."""
     if type(update.command) is not LargeRequest:
         return convert(update, wire.WireUpdate)
-    checked = convert(replace(update, command=update.command[:1]), wire.WireUpdate)
+    # Check a large request without its arguments, which are encoded later, in chunks.
+    name_only = update.command[:1]
+    checked = convert(replace(update, command=name_only), wire.WireUpdate)
     deferred_command = deferred_json(partial(encode_strings, update.command))
     return msgspec.structs.replace(checked, command=deferred_command)
 
@@ -208,7 +226,7 @@ def link_from_wire(link: wire.WireLink | wire.RawLink) -> links.Link:
 
 def founding_from_wire(link: wire.WireFounding) -> links.Founding:
     """Convert *link*, the first link of a log, from its wire form."""
-    founders_from_wire(link.founders)
+    _check_founders(link.founders)
     return convert(link, links.Founding)
 
 
@@ -217,7 +235,7 @@ def _charter_from_wire(wire_charter: wire.WireCharter) -> charter.Charter:
     _check_unique("member", (member.uid for member in wire_charter.members))
     converted = convert(wire_charter, charter.Charter)
     try:
-        charter.quorums_of(converted.voters, converted.rules)
+        charter.quorums_of(converted.voters, converted.rules)  # Only to validate the quorums.
     except ValueError as error:
         raise MalformedDatagramError(str(error)) from None
     return converted
@@ -233,16 +251,9 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.WireSnapshot:
         for client, session in snapshot.sessions.items()
     )
     serializable = snapshot.replaced(value=to_json_value(snapshot.value), sessions=sessions)
-    proxies = snapshot.proxies  # The sessions of our Redis proxies.
-    if proxies is not None:
-        rows = tuple(_proxy_row(client, session) for client, session in proxies.sessions.items())
-        serializable = serializable.replaced(proxies=(rows, proxies.forgotten_before))
+    if snapshot.proxies is not None:  # The sessions of our Redis proxies.
+        serializable = serializable.replaced(proxies=_proxies_to_wire(snapshot.proxies))
     return convert(serializable, wire.WireSnapshot)
-
-
-def _proxy_row(client: str, session: ProxySession) -> wire.ProxySessionRow:
-    result = result_to_json(session.stored_result)
-    return client, session.sequence, session.link, result, session.time, session.size
 
 
 def snapshot_from_wire(snapshot: wire.WireSnapshot) -> links.Snapshot:
@@ -260,13 +271,22 @@ def snapshot_from_wire(snapshot: wire.WireSnapshot) -> links.Snapshot:
         digest=snapshot.digest,
         time=snapshot.time,
         tag=snapshot.tag,
-        proxies=snapshot.proxies and _proxies_from_wire(*snapshot.proxies),
+        proxies=None if snapshot.proxies is None else _proxies_from_wire(snapshot.proxies),
     )
 
 
-def _proxies_from_wire(
-    rows: tuple[wire.ProxySessionRow, ...], forgotten_before: int
-) -> ProxySessions:
+def _proxies_to_wire(proxies: ProxySessions) -> wire.ProxySessionTable:
+    rows = tuple(_proxy_row(client, session) for client, session in proxies.sessions.items())
+    return rows, proxies.forgotten_before
+
+
+def _proxy_row(client: str, session: ProxySession) -> wire.ProxySessionRow:
+    result = result_to_json(session.stored_result)
+    return client, session.sequence, session.link, result, session.time, session.size
+
+
+def _proxies_from_wire(table: wire.ProxySessionTable) -> ProxySessions:
+    rows, forgotten_before = table
     _check_unique("session", (client for client, *_ in rows))
     sessions = {
         client: ProxySession(
@@ -380,8 +400,12 @@ def check_acceptance(accepted_id: ProposalID, value: object, promised_id: Propos
 
 def founders_from_wire(founders: links.Founders) -> links.Founders:
     """Return *founders*, the servers that began the cluster, after checking for duplicates."""
-    _check_unique("founder", (uid for uid, _ in founders))
+    _check_founders(founders)
     return founders
+
+
+def _check_founders(founders: links.Founders) -> None:
+    _check_unique("founder", (uid for uid, _birth in founders))
 
 
 def _check_unique(noun: str, names: Iterable[str]) -> None:

@@ -75,6 +75,8 @@ The first four are as in a SessionRow: the client's id, the sequence number, the
 entry, and the result. The fifth is the time of the request on the cluster's shared clock, in
 microseconds. The sixth is the size of the result.
 """
+ProxySessionTable: TypeAlias = tuple[tuple[ProxySessionRow, ...], Integer]
+"""The proxies' sessions, and the number of the log entry below which requests may be missing."""
 
 
 class StrictStruct(Struct, forbid_unknown_fields=True, kw_only=True):
@@ -241,7 +243,7 @@ class WireSnapshot(StrictStruct, omit_defaults=True):
     """The replicated clock, in microseconds."""
     tag: ChainId = ""
     """The tag of the newest link with requests."""
-    proxies: tuple[tuple[ProxySessionRow, ...], Integer] | None = None
+    proxies: ProxySessionTable | None = None
 
 
 class WireEarlyVote(StrictStruct):
