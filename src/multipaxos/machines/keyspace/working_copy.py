@@ -1,7 +1,8 @@
 """
 A working copy of a state's entries. Commands make their changes in this copy.
 
-The state is an immutable Map from keys to entries. An entry is a value with an optional expiry.
+The state is an immutable Map from keys to entries. An entry is a value with an optional expiry:
+see :mod:`.entries`.
 """
 
 from collections.abc import Callable
@@ -14,6 +15,7 @@ from multipaxos.machines.keyspace.entries import (
     value_at_time,
 )
 from multipaxos.machines.keyspace.legacy_cost_limits import CommandCostMeter
+from multipaxos.machines.keyspace.pages import HIDDEN_ENTRY_EXPIRY
 from multipaxos.machines.keyspace.version_features import VersionFeatures
 from multipaxos.machines.packed_text import StoredText
 
@@ -38,9 +40,7 @@ class WorkingCopy(CommandCostMeter):
     :attr:`SizedState.change_marker`.
     """
     undo_log: list[tuple[str, Entry]] | None = None
-    """
-    The undo log: the key and the old entry of each write. None while writes are not recorded.
-    """
+    """The key and the old entry of each write. None while writes are not recorded."""
     written_keys: list[str]
     """
     The keys that were written, for WATCH. A write counts even if it leaves the value the same.
@@ -50,9 +50,13 @@ class WorkingCopy(CommandCostMeter):
     _original_entries: Entries
     """The entries as they were before the first write."""
     _entries: Any
-    """The current entries: an immutable Map, or the mutable copy in ``_mutable_entries``."""
+    """The current entries: an immutable Map, or ``_mutable_entries`` while writes go there."""
     _mutable_entries: Any = None
-    """The latest mutable copy of the entries; None until the first write."""
+    """
+    The latest mutable copy of the entries; None until the first write.
+
+    If it is not ``_entries``, it is out of date, and the next write makes a new copy.
+    """
 
     def entry(self, key: str) -> Entry:
         """Return what is stored for *key*, even if it has expired."""
@@ -68,7 +72,9 @@ class WorkingCopy(CommandCostMeter):
         too.
         """
         entry = self._entries.get(key)
-        return value_at_time(self.time, entry) if type(entry) is tuple else entry
+        if type(entry) is tuple:  # Only such an entry can have an expiry.
+            return value_at_time(self.time, entry)
+        return entry  # type: ignore[no-any-return]
 
     def checkpoint(self) -> Callable[[], None]:
         """
@@ -77,36 +83,43 @@ class WorkingCopy(CommandCostMeter):
         The rollback also restores ``total_cost``, the estimated running time of the commands.
         """
         self._freeze_entries()
-        fields = vars(self).copy()
+        attributes = vars(self).copy()
+        # That copy shares the list of written keys, which later writes extend.
         written_count = len(self.written_keys)
 
         def roll_back() -> None:
-            self.__dict__ = fields
+            self.__dict__ = attributes
             del self.written_keys[written_count:]
 
         return roll_back
 
-    def _put(self, key: str, old: Entry, entry: Entry, growth: int) -> None:
+    def _put(self, key: str, old: Entry, entry: Entry, growth_bytes: int) -> None:
+        """Replace the *old* entry of *key* with *entry*, or delete the key if *entry* is None."""
         entries = self._entries
         if self.undo_log is not None:
             self.undo_log.append((key, old))
         if entries is not self._mutable_entries:
+            # This is the first write since the entries were frozen.
             entries = self._entries = self._mutable_entries = entries.mutate()
         if entry is None:
             del entries[key]
         else:
             entries[key] = entry
-        if growth:
-            self.growth_bytes += growth
+        if growth_bytes:
+            self.growth_bytes += growth_bytes
             if self.growth_bytes > self.peak_growth_bytes:  # noqa: PLR1730 - max() takes three times as long
                 self.peak_growth_bytes = self.growth_bytes
-            if growth > self.features.large_value_bytes:
-                # Add the estimated time for storing a long value. If the entry is a node of a
-                # collection's tree, value_at_time() gives None and nothing is added, because the
-                # tree accounts for its own nodes.
-                self.add_cost(cost_to_store(value_at_time(0, entry) or ""))
+            if growth_bytes > self.features.large_value_bytes:
+                self._charge_for_large_entry(entry)
+
+    def _charge_for_large_entry(self, entry: Entry) -> None:
+        """Add the estimated time for storing a long value."""
+        # A collection's tree accounts for its own nodes. Their entries count as expired.
+        value = value_at_time(HIDDEN_ENTRY_EXPIRY, entry)
+        self.add_cost(cost_to_store(value or ""))
 
     def _freeze_entries(self) -> Entries:
+        """Return the current entries as an immutable Map, which later writes leave unchanged."""
         if self._entries is self._mutable_entries:
             self._entries = self._mutable_entries.finish()
         return self._entries  # type: ignore[no-any-return]
