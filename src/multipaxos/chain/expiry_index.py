@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice, takewhile
 from operator import itemgetter
-from typing import Self
+from typing import Self, TypeAlias
 
 from multipaxos.machines.keyspace.databases import FlushChanges, split_qualified_key
 from multipaxos.machines.keyspace.flat_view import flatten_databases
@@ -21,7 +21,12 @@ from multipaxos.machines.state_machine import KeyExpiry, State, StateMachine
 BUCKET_SIZE_MAX = 1024
 """A larger bucket is split, so that no change takes time in proportion to all keys."""
 
+_Item: TypeAlias = tuple[int, str]
+"""An expiry time and its key. A plain tuple is the quickest to build and compare."""
+_time_of = itemgetter(0)
+_key_of = itemgetter(1)
 _last_item = itemgetter(-1)
+"""Returns the last item of a bucket."""
 
 
 @dataclass(slots=True)
@@ -29,14 +34,15 @@ class _DatabaseExpiries:
     """The expiry times of one database."""
 
     by_key: dict[str, int] = field(default_factory=dict)
-    buckets: list[list[tuple[int, str]]] = field(default_factory=list)
-    """The sorted pairs of expiry time and key, split into lists of which none is empty."""
+    buckets: list[list[_Item]] = field(default_factory=list)
+    """The sorted items, split into lists of which none is empty."""
 
     def build_buckets(self) -> None:
         items = [(expiry, key) for key, expiry in self.by_key.items()]
-        # Pairs compare slowly if many have the same time, as after a bulk load.
-        items.sort(key=_last_item)
-        items.sort(key=itemgetter(0))
+        # Pairs compare slowly if many have the same time, as after a bulk load. Two stable sorts
+        # give the same order.
+        items.sort(key=_key_of)
+        items.sort(key=_time_of)
         self.buckets = [
             items[start : start + BUCKET_SIZE_MAX]
             for start in range(0, len(items), BUCKET_SIZE_MAX)
@@ -49,7 +55,7 @@ class _DatabaseExpiries:
         if not buckets:
             buckets.append([item])
             return
-        if item > buckets[-1][0]:
+        if item > buckets[-1][0]:  # The usual case: it belongs in the last bucket.
             position = len(buckets) - 1
         else:
             position = bisect_left(buckets, item, key=_last_item)
@@ -68,8 +74,8 @@ class _DatabaseExpiries:
             if not bucket:
                 del self.buckets[position]
 
-    def expired_by(self, time: int) -> Iterator[tuple[int, str]]:
-        return takewhile(lambda item: item[0] <= time, chain.from_iterable(self.buckets))
+    def expired_by(self, time: int) -> Iterator[_Item]:
+        return takewhile(lambda item: _time_of(item) <= time, chain.from_iterable(self.buckets))
 
 
 @dataclass(slots=True)
@@ -100,7 +106,7 @@ class ExpiryIndex:
             index.databases[database].by_key[key] = expiry
         for expiries in index.databases.values():
             expiries.build_buckets()
-        index._record_times((), {})
+        index._record_times(keys=(), times={})  # This only finds the earliest expiry.
         return index
 
     def copy(self) -> Self:
@@ -137,11 +143,11 @@ class ExpiryIndex:
     def expired_keys(self, time: int, at_most: int) -> list[str]:
         """Return the first keys that have expired by *time*. Only a link removes them."""
         due = [
-            entry
+            item
             for expiries in self.databases.values()
-            for entry in islice(expiries.expired_by(time), at_most)
+            for item in islice(expiries.expired_by(time), at_most)
         ]
-        return [key for _, key in sorted(due)[:at_most]]
+        return [key for _time, key in sorted(due)[:at_most]]
 
     def _detach(self, state: State, keys: Collection[str]) -> list[str]:
         """Detach *keys*. Also detach, and return, the keys whose lease key was just deleted."""
@@ -169,7 +175,7 @@ class ExpiryIndex:
         return times
 
     def _record_times(self, keys: Iterable[str], times: dict[str, int]) -> None:
-        """Index *times*, and remove the remaining *keys* from the index."""
+        """Index *times*, remove the other *keys* from the index, and find the earliest expiry."""
         for key in keys:
             if key not in times:
                 self.databases[split_qualified_key(key)[0]].discard(key)
@@ -178,7 +184,8 @@ class ExpiryIndex:
             if expiries.by_key.get(key) != expiry:
                 expiries.discard(key)
                 expiries.add(key, expiry)
-        earliest_entries = [
+        # The first item of a database's first bucket is its earliest.
+        earliest_items = [
             expiries.buckets[0][0] for expiries in self.databases.values() if expiries.buckets
         ]
-        self.earliest_time, self.earliest_key = min(earliest_entries, default=(None, ""))
+        self.earliest_time, self.earliest_key = min(earliest_items, default=(None, ""))
