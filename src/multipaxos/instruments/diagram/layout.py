@@ -3,7 +3,8 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import groupby
-from operator import itemgetter
+from operator import attrgetter
+from typing import NamedTuple
 
 from rich.cells import cell_len
 from rich.text import Text
@@ -15,6 +16,12 @@ WIDTH_MIN = 60
 SERVER_GAP_MIN = 6
 CLIENT_GAP_MIN = 12
 CLIENT_GAP_PREFERRED = 16
+AVERAGE_GAP_MIN = 24
+"""Clients get a column each only if all columns are at least this far apart on average."""
+LEFT_MARGIN = 1
+"""The free cells between the gutter and the first column."""
+RIGHT_MARGIN = 2
+"""The distance from the last column to the diagram's width."""
 SHARED_COLUMN_NAME = "clients"
 """The name of the column that clients share if there is no room for one each."""
 
@@ -36,8 +43,11 @@ class Layout:
     def neighbours(self, column: int) -> tuple[int, int]:
         """Return the columns to the left and right of *column*, or the diagram's edges."""
         positions = self.columns.values()
-        left = max((other for other in positions if other < column), default=self.gutter - 2)
-        right = min((other for other in positions if other > column), default=self.width + 1)
+        # An edge lies outside the diagram, so that a label beside it may reach the outermost cell.
+        left_edge = self.gutter - 2
+        right_edge = self.width + 1
+        left = max((other for other in positions if other < column), default=left_edge)
+        right = min((other for other in positions if other > column), default=right_edge)
         return left, right
 
 
@@ -46,33 +56,32 @@ def lay_out(scene: Scene, *, width: int) -> Layout:
     gutter = _gutter_width(scene)
     servers = scene.servers
     clients = scene.clients
-    needed = (len(servers) - 1) * SERVER_GAP_MIN
-    if clients:
-        needed += CLIENT_GAP_MIN
-    width = max(width, WIDTH_MIN, gutter + 4 + needed)
+    first_column = gutter + LEFT_MARGIN
+    width = max(width, WIDTH_MIN, first_column + _span_min(scene) + RIGHT_MARGIN)
+    last_column = width - RIGHT_MARGIN
     is_shared = len(clients) > 1 and not _fits_all_client_columns(scene, width - gutter)
     if is_shared:
         client_headings = [SHARED_COLUMN_NAME]
     else:
         client_headings = [brief_name(client) for client in clients]
-    usable_width = width - gutter - 3
-    gaps = max(1, len(servers) - 1)
-    client_gap = 0
-    if client_headings:
-        # Servers exchange more messages, so clients get extra room only if there is plenty.
-        even_gap = usable_width // (gaps + len(client_headings))
-        client_gap = max(CLIENT_GAP_MIN, min(CLIENT_GAP_PREFERRED, even_gap))
-    first_server_column = gutter + 1 + client_gap * len(client_headings)
-    columns = {name: gutter + 1 + client_gap * index for index, name in enumerate(client_headings)}
-    headings = {column: name for name, column in columns.items()}
+    server_gap_count = max(1, len(servers) - 1)
+    # Servers exchange more messages, so clients get extra room only if there is plenty.
+    even_gap = (last_column - first_column) // (server_gap_count + len(client_headings))
+    client_gap = max(CLIENT_GAP_MIN, min(CLIENT_GAP_PREFERRED, even_gap))
+    by_heading = {
+        name: first_column + client_gap * index for index, name in enumerate(client_headings)
+    }
     if is_shared:
-        by_client = dict.fromkeys(clients, columns[SHARED_COLUMN_NAME])
+        by_client = dict.fromkeys(clients, by_heading[SHARED_COLUMN_NAME])
     else:
-        by_client = {client: columns[brief_name(client)] for client in clients}
+        by_client = {client: by_heading[brief_name(client)] for client in clients}
+    first_server_column = first_column + client_gap * len(client_headings)
+    servers_span = last_column - first_server_column
     by_server = {
-        uid: first_server_column + round(index * (width - 2 - first_server_column) / gaps)
+        uid: first_server_column + round(index * servers_span / server_gap_count)
         for index, uid in enumerate(servers)
     }
+    headings = {column: name for name, column in by_heading.items()}
     headings |= {column: brief_name(uid) for uid, column in by_server.items()}
     return Layout(
         width=width,
@@ -83,9 +92,16 @@ def lay_out(scene: Scene, *, width: int) -> Layout:
     )
 
 
+def _span_min(scene: Scene) -> int:
+    """Return the cells that the columns need, from the first to the last, both included."""
+    server_gaps = (len(scene.servers) - 1) * SERVER_GAP_MIN
+    client_gap = CLIENT_GAP_MIN if scene.clients else 0
+    return server_gaps + client_gap + 1
+
+
 def _fits_all_client_columns(scene: Scene, available_width: int) -> bool:
-    preferred_gap = 3 * CLIENT_GAP_PREFERRED // 2
-    return available_width >= preferred_gap * (len(scene.servers) + len(scene.clients) - 1)
+    gap_count = len(scene.servers) + len(scene.clients) - 1
+    return available_width >= AVERAGE_GAP_MIN * gap_count
 
 
 def _gutter_width(scene: Scene) -> int:
@@ -122,22 +138,27 @@ def truncate(text: str, width: int) -> str:
 _ELLIPSIS = "..."
 
 
+class _Cell(NamedTuple):
+    text: str
+    style: str = ""
+
+
 class Row:
     """A row of characters, each with its style."""
 
     def __init__(self, width: int) -> None:
-        self._cells = [(" ", "")] * width
+        self._cells = [_Cell(" ")] * width
 
     def write(self, column: int, text: str, style: str = "") -> None:
         """Write *text* starting at *column*, clipping it to the row."""
         for index, cell in enumerate(split_cells(text), start=column):
             if 0 <= index < len(self._cells):
-                self._cells[index] = (cell, style)
+                self._cells[index] = _Cell(cell, style)
 
     def to_text(self) -> Text:
         """Return the styled row, without trailing spaces."""
         line = Text()
-        for style, group in groupby(self._cells, key=itemgetter(1)):
-            line.append("".join(cell for cell, _ in group), style or None)
+        for style, group in groupby(self._cells, key=attrgetter("style")):
+            line.append("".join(cell.text for cell in group), style or None)
         line.rstrip()
         return line
