@@ -9,6 +9,7 @@ these changes to the values after that link, it must have the right values after
 import json
 from collections import defaultdict
 from functools import cache, partial
+from typing import NamedTuple
 
 from multipaxos.instruments.invariants.names import NO_GAP, NO_SILENT_WAIT
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -23,6 +24,14 @@ from multipaxos.machines.texts import bytes_of
 
 Strings = dict[bytes, bytes]
 """The keys that hold strings, with their values."""
+
+
+class _FeedPosition(NamedTuple):
+    """How far a watcher has got: all changes before this position have arrived."""
+
+    link: int
+    next_index: int = 0
+    """The index of the next change within the link."""
 
 
 class ChangeFeedChecker:
@@ -40,32 +49,35 @@ class ChangeFeedChecker:
         database = connection.route.database
         watcher = f"the {format_call(call)} of {connection.name}"
         violation = partial(InvariantViolation, calls=[call.name])
-        # The request is: MULTIPAXOS WATCH link index [key | PREFIX prefix]
-        first = int(call.requests[0][2])
+        first_link, _selector = _parse_watch(call)
         changes: dict[int, list[tuple[bytes, bytes]]] = defaultdict(list)
         # Both a change and a heartbeat name a link, and so prove that earlier links are complete.
-        newest = first, 0  # A link, and the index of the next change within it.
+        position = _FeedPosition(first_link)
+        has_gap = False
         for kind, *fields in connection.changes:
             if kind == b"change":
                 link, index, key, value = fields
-                if (link, index) < newest or link == first:
+                if _FeedPosition(link, index) < position or link == first_link:
                     raise violation(NO_GAP, link, f"{watcher} gets a change out of order")
                 changes[link].append((key, value))
-                newest = link, index + 1
+                position = _FeedPosition(link, index + 1)
             elif kind == b"beat":
-                newest = max(newest, (fields[0], 0))
-        client_view = _watched_strings(call, self._strings_after(first, database))
-        for link in range(first + 1, newest[0]):
+                link, *_ = fields
+                position = max(position, _FeedPosition(link))
+            elif kind == b"gap":  # The server cannot send some changes, and ends the stream.
+                has_gap = True
+
+        client_view = _watched_strings(call, self._strings_after(first_link, database))
+        for link in range(first_link + 1, position.link):
             _apply(changes[link], client_view)
             expected = _watched_strings(call, self._strings_after(link, database))
             differences = client_view.items() ^ expected.items()
             if differences:
-                key = format_last_reply([min(differences)[0]])
+                first_key, _value = min(differences)
+                key = format_last_reply([first_key])
                 raise violation(NO_GAP, link, f"{watcher} has a wrong value for {key}")
-        # With "gap", the server reports that it cannot send some changes, and ends the stream.
-        has_gap = any(event[0] == b"gap" for event in connection.changes)
         has_ended = connection.has_lost_server or has_gap
-        if connection.is_open and not has_ended and newest[0] < self._required_link:
+        if connection.is_open and not has_ended and position.link < self._required_link:
             raise violation(NO_SILENT_WAIT, None, f"{watcher} has fallen silent")
 
     def _find_strings(self, link: int, database: int) -> Strings:
@@ -73,12 +85,15 @@ class ChangeFeedChecker:
         machine, state = self._history.points[self._history.index_after_links(link + 1)]
         # An expired key is reported only when it is removed. At time 0, no key has expired.
         point = HistoryPoint(machine.at(0), state)
-        _, keys, _ = point.execute(append_database(("KEYS", "*"), database))
+
+        def result_of(*command: str) -> object:
+            _, result, _ = point.execute(append_database(command, database))
+            return result
+
+        keys = result_of("KEYS", "*")
         if not isinstance(keys, tuple):
             return {}
-        values = {
-            str(key): point.execute(append_database(("GET", str(key)), database))[1] for key in keys
-        }
+        values = {key: result_of("GET", key) for key in map(str, keys)}
         return {
             bytes_of(key): bytes_of(value)
             for key, value in values.items()
@@ -86,9 +101,16 @@ class ChangeFeedChecker:
         }
 
 
+def _parse_watch(call: RecordedCall) -> tuple[int, list[bytes]]:
+    """Return the link and the selector of ``MULTIPAXOS WATCH link index [key | PREFIX prefix]``."""
+    _multipaxos, _watch, link, _index, *selector = call.requests[0]
+    return int(link), selector
+
+
 def _watched_strings(call: RecordedCall, strings: Strings) -> Strings:
     """Return the *strings* whose keys *call* watches."""
-    match call.requests[0][4:]:
+    _link, selector = _parse_watch(call)
+    match selector:
         case (b"PREFIX", prefix):
             return {key: value for key, value in strings.items() if key.startswith(prefix)}
         case (watched_key,):

@@ -24,6 +24,7 @@ def check_script_caches(calls: Sequence[RecordedCall], allowed_errors: AllowedEr
     loading_calls: dict[bytes, list[RecordedCall]] = defaultdict(list)
     for call in calls:
         match call.requests[0], call.replies:
+            # These have succeeded: our scripts return a list, and SCRIPT LOAD returns the digest.
             case ((b"EVAL", source, *_), [list()]) | ((b"SCRIPT", b"LOAD", source), [bytes()]):
                 loading_calls[SCRIPTS_BY_SOURCE_OR_DIGEST[source].digest].append(call)
             case (b"EVALSHA" | b"EVALSHA_RO", digest, *_), [reply] if "NOSCRIPT" in str(reply):
