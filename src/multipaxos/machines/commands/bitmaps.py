@@ -18,6 +18,8 @@ It covers converting the byte to or from a long integer, and the bit operation i
 """
 OPERAND_COST = 1500
 """The cost, in estimated nanoseconds, of looking up an operand of BITOP, however short it is."""
+NOT_FOUND = -1
+"""The reply of BITPOS if no bit matches."""
 
 COMMANDS = DeclarationTable()
 # Decorators that register a read-only or a writing command under its syntax.
@@ -55,9 +57,10 @@ def _set_batch(keyspace: Keyspace, key: str, batch: Sequence[Sequence[int]]) -> 
     has_changed = len(string) > len(old)
     for offset, bit in batch:
         index = offset // 8
-        mask = 0x80 >> offset % 8
-        old_bits.append(int(string[index] & mask > 0))
-        if bit != old_bits[-1]:
+        mask = 0x80 >> (offset % 8)
+        old_bit = 1 if string[index] & mask else 0
+        old_bits.append(old_bit)
+        if bit != old_bit:
             string[index] ^= mask
             has_changed = True
     if has_changed:
@@ -83,19 +86,25 @@ def _set(keyspace: Keyspace, key: str, offset: int, bit: int) -> Result:
 
 def _bit_range(keyspace: Keyspace, parsed: ParsedArguments) -> range:
     """Return the bit offsets that a command's range covers. *parsed* holds the parsed arguments."""
-    unit = 1 if "BIT" in parsed else 8
-    length = 8 * keyspace.length(parsed["key"]) // unit
+    bits_per_unit = 1 if "BIT" in parsed else 8
+    length = 8 * keyspace.length(parsed["key"]) // bits_per_unit
     # A negative index counts from the end. As in GETRANGE, it is clamped to the start.
     ends = parsed.get("start", 0), parsed.get("end", -1)
     start, end = (max(0, index + length) if index < 0 else index for index in ends)
-    return range(start * unit, min(end + 1, length) * unit)
+    return range(start * bits_per_unit, min(end + 1, length) * bits_per_unit)
 
 
 def _bits_at(keyspace: Keyspace, key: str, offsets: range) -> int:
     """Return the bits at these *offsets* as one integer. The last offset gives its lowest bit."""
     keyspace.add_cost(2 * BYTE_COST * len(offsets) // 8)
     range_bytes = keyspace.read(key, offsets.start // 8, (offsets.stop + 7) // 8)
-    return int.from_bytes(range_bytes) >> (-offsets.stop % 8) & ((1 << len(offsets)) - 1)
+    bits_after_range = -offsets.stop % 8  # The rest of the last byte.
+    return (int.from_bytes(range_bytes) >> bits_after_range) & _ones(len(offsets))
+
+
+def _ones(count: int) -> int:
+    """Return the integer whose lowest *count* bits are set."""
+    return (1 << count) - 1
 
 
 @reads("BITCOUNT key [start end [BYTE|BIT]]", parser_class=GrammarParser)
@@ -115,15 +124,17 @@ def _find(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
     key = parsed["key"]
     seeks_zero = parsed["bit"] == 0
     if not keyspace.exists(key):
-        return 0 if seeks_zero else -1
+        return 0 if seeks_zero else NOT_FOUND
     offsets = _bit_range(keyspace, parsed)
     matches = _bits_at(keyspace, key, offsets)
     if seeks_zero:
-        matches ^= (1 << len(offsets)) - 1
-    # If the command gave no end index, the string is treated as if zeros followed it. A search for
-    # 0 that finds nothing then returns the first offset after the string.
-    is_found = matches or (offsets and seeks_zero and "end" not in parsed)
-    return offsets.stop - matches.bit_length() if is_found else -1
+        matches ^= _ones(len(offsets))
+    if matches:
+        return offsets.stop - matches.bit_length()  # The highest bit has the first offset.
+    if offsets and seeks_zero and "end" not in parsed:
+        # Without an end index, the string is treated as if zeros followed it.
+        return offsets.stop
+    return NOT_FOUND
 
 
 # ---------------------------------------------------------------------------------- several strings
@@ -133,7 +144,7 @@ _OPERATIONS = {"AND": and_, "OR": or_, "XOR": xor}
 
 @writes("BITOP AND|OR|XOR|NOT destinationkey key [key ...]")
 def _combine(keyspace: Keyspace, operation: str, destination: str, *key_names: str) -> Result:
-    if operation == "NOT" and key_names[1:]:
+    if operation == "NOT" and len(key_names) > 1:
         raise CommandFailedError("ERR BITOP NOT must be called with a single source key.")
     # Unlike add_cost(), this also counts towards the cost limit of a single command.
     keyspace.add_command_cost(OPERAND_COST * len(key_names))
@@ -144,7 +155,7 @@ def _combine(keyspace: Keyspace, operation: str, destination: str, *key_names: s
     operands = (int.from_bytes(keyspace.read(key), "little") for key in key_names)
     bits = next(operands)
     if operation == "NOT":
-        bits ^= (1 << 8 * length) - 1
+        bits ^= _ones(8 * length)
     for operand in operands:
         bits = _OPERATIONS[operation](bits, operand)
     if length:

@@ -101,11 +101,18 @@ class AddConditions(NamedTuple):
         )
 
 
+# ZADD's parsed arguments are its six options, and then alternating scores and members.
+_OPTIONS = slice(6)
+_SCORES = slice(6, None, 2)
+_MEMBERS = slice(7, None, 2)
+
+
 def _add_batch(keyspace: Keyspace, key: str, batch: list[Sequence[Any]]) -> list[int] | None:
-    # ZADD's parsed arguments are its six options, and then alternating scores and members.
-    if any(any(arguments[:6]) for arguments in batch):
+    if any(any(arguments[_OPTIONS]) for arguments in batch):
         return None  # With options, each command depends on the scores that the others have set.
-    pairs_per_command = (zip(arguments[7::2], arguments[6::2], strict=True) for arguments in batch)
+    pairs_per_command = (
+        zip(arguments[_MEMBERS], arguments[_SCORES], strict=True) for arguments in batch
+    )
     return SortedSet(keyspace, key).update_batch(pairs_per_command)
 
 
@@ -117,16 +124,19 @@ def _add_batch(keyspace: Keyspace, key: str, batch: list[Sequence[Any]]) -> list
     run_batch=_add_batch,
 )
 def _add(keyspace: Keyspace, key: str, *arguments: Any) -> Result:
-    if not any(arguments[:6]):
-        return SortedSet(keyspace, key).update(zip(arguments[7::2], arguments[6::2], strict=True))
-    counts_changes, increments, *pairs = arguments[4:]
-    conditions = AddConditions(*arguments[:4])
+    if not any(arguments[_OPTIONS]):
+        return SortedSet(keyspace, key).update(
+            zip(arguments[_MEMBERS], arguments[_SCORES], strict=True)
+        )
+    *condition_options, counts_changes, increments = arguments[_OPTIONS]
+    conditions = AddConditions(*condition_options)
     conditions.check()
-    if increments and pairs[2:]:
-        raise CommandFailedError("ERR INCR option supports a single increment-element pair")
+    scored = zip(arguments[_SCORES], arguments[_MEMBERS], strict=True)
     if increments:
-        return _increment(keyspace, key, pairs[0], pairs[1], conditions)
-    scored = zip(pairs[::2], pairs[1::2], strict=True)
+        (increment, member), *further_pairs = scored
+        if further_pairs:
+            raise CommandFailedError("ERR INCR option supports a single increment-element pair")
+        return _increment(keyspace, key, increment, member, conditions)
     added, changed = add_conditionally(SortedSet(keyspace, key), scored, conditions)
     return changed if counts_changes else added
 
@@ -224,7 +234,7 @@ def pop(keyspace: Keyspace, key: str, side: str, count: int) -> tuple[str, ...]:
         pairs = members.range(0, count)
     else:
         pairs = members.range(max(0, len(members) - count), len(members))[::-1]
-    members.remove(members_reply(pairs, None))
+    members.remove(members_reply(pairs, with_scores=None))
     return members_reply(pairs)
 
 
@@ -352,7 +362,11 @@ def _intersection(operands: Sequence[_Operand], aggregate: _Aggregate) -> Iterat
 
 def _difference(operands: Sequence[_Operand], _: _Aggregate) -> Iterator[ScoredMember]:
     first, *others = operands
-    return (pair for pair in first if all(other.score(pair[0]) is None for other in others))
+    return (
+        (member, score)
+        for member, score in first
+        if all(other.score(member) is None for other in others)
+    )
 
 
 _Combine: TypeAlias = Callable[[Sequence[_Operand], _Aggregate], Iterable[ScoredMember]]
@@ -371,12 +385,13 @@ def _combine_sets(
 
 
 def _combined_reply(combine: _Combine, keyspace: Keyspace, *arguments: Any) -> Result:
-    pairs = collect_items(keyspace, _combine_sets(combine, keyspace, *arguments[:-1]))
+    *set_arguments, with_scores = arguments
+    pairs = collect_items(keyspace, _combine_sets(combine, keyspace, *set_arguments))
     order = keyspace.as_latin1([member for member, _ in pairs])  # Ties are sorted bytewise.
     keyspace.add_command_cost(SORT_COST * len(pairs))
     scores = [score for _, score in pairs]
     ranked = sorted_in_chunks([*zip(scores, order, pairs, strict=True)])
-    return members_reply([pair for _, _, pair in ranked], with_scores=arguments[-1])
+    return members_reply([pair for _, _, pair in ranked], with_scores)
 
 
 def _store(combine: _Combine, keyspace: Keyspace, destination: str, *arguments: Any) -> Result:
