@@ -56,6 +56,7 @@ from multipaxos.instruments.invariants.names import INVARIANT_NAMES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
 CRASH_BITS = 4
+"""How many of a state's lowest bits count the crashes."""
 CRASH_MASK = (1 << CRASH_BITS) - 1
 
 
@@ -64,8 +65,9 @@ class RolesModel(Model[int, Event]):
     """
     Servers that agree on one value, within *bounds*; the invariants *checked* must hold.
 
-    A state is an int: the number of crashes so far, the number of each server's local state, and a
-    bit for each message that was sent. Local states and messages are numbered on discovery.
+    A state is an int. From its lowest bits up, it holds the number of crashes so far, the number of
+    each server's local state, and a bit for each message that was sent. Local states and messages
+    are numbered on discovery. The hot loops inline ``table.entry_in(state)`` as a shift and a mask.
     """
 
     bounds: RoleBounds = field(default_factory=RoleBounds)
@@ -83,6 +85,8 @@ class RolesModel(Model[int, Event]):
         self.checker = RoleChecker(self.uids, self.quorums, self.checked)
         message_shift = CRASH_BITS + LOCAL_STATE_BITS * len(self.uids)
         self.network = RoleNetwork(self.uids, first_bit=1 << message_shift)
+        self._message_mask = ~(self.network.first_bit - 1)
+        """The bits of a state that stand for messages."""
         self.state_tables = [self._new_state_table(position) for position in range(len(self.uids))]
         self.learners: LearnerModel | None = None
         if self.separate_learners:
@@ -133,7 +137,7 @@ class RolesModel(Model[int, Event]):
             effects = entry.effects
             bits = state & entry.effective_messages
             while bits:
-                bit = bits & -bits
+                bit = bits & -bits  # The lowest set bit: single_bits(), inlined.
                 bits ^= bit
                 # Bit masks: what changes in the server's local state, and the messages it sends.
                 event, flipped, sent = effects[bit]
@@ -148,7 +152,7 @@ class RolesModel(Model[int, Event]):
                 after = (state ^ flipped) | sent
                 if after != state and self._is_allowed_by_symmetry(event, state):
                     transitions.append((event, after))
-            if entry.restart_effect is not None and state & CRASH_MASK < self.bounds.crashes:
+            if entry.restart_effect is not None and (state & CRASH_MASK) < self.bounds.crashes:
                 event, flipped, _ = entry.restart_effect
                 # The lowest bits count the crashes.
                 transitions.append((event, (state ^ flipped) + 1))
@@ -159,7 +163,7 @@ class RolesModel(Model[int, Event]):
         # LINK is the number under which this model reports its only Paxos instance.
         for table in self.state_tables:
             violating = table.violating_states
-            if violating and state >> table.shift & LOCAL_STATE_MASK in violating:
+            if violating and (state >> table.shift & LOCAL_STATE_MASK) in violating:
                 broken = table.entry_in(state).state.broken
                 assert broken is not None
                 name, explanation = broken
@@ -192,11 +196,11 @@ class RolesModel(Model[int, Event]):
     def _is_allowed_by_symmetry(self, event: Event, state: int) -> bool:
         if not self.value_symmetry or not isinstance(event, Propose):
             return True
-        before = self.values[: self.values.index(event.value)]
-        if not before:
+        earlier_values = self.values[: self.values.index(event.value)]
+        if not earlier_values:
             return True
         used = self._values_used(state)
-        return event.value in used or used.issuperset(before)
+        return event.value in used or used.issuperset(earlier_values)
 
     def _values_used(self, state: int) -> set[str]:
         used: set[str] = set()
@@ -219,7 +223,7 @@ class RolesModel(Model[int, Event]):
     @override
     def portable(self, states: Sequence[int]) -> Any:
         # Send the states unchanged, with the meaning of their numbers and bits.
-        bits = single_bits(reduce(or_, states) & -self.network.first_bit)
+        bits = single_bits(reduce(or_, states) & self._message_mask)
         pickled_states = []
         for table in self.state_tables:
             numbers = {state >> table.shift & LOCAL_STATE_MASK for state in states}
@@ -237,7 +241,7 @@ class RolesModel(Model[int, Event]):
         )
         translated = []
         for state in states:
-            new = state & CRASH_MASK | translate(state & -self.network.first_bit)
+            new = (state & CRASH_MASK) | translate(state & self._message_mask)
             for table, pickled in zip(self.state_tables, pickled_states, strict=True):
                 foreign_number = state >> table.shift & LOCAL_STATE_MASK
                 new |= table.number_of_pickled(pickled[foreign_number]) << table.shift
