@@ -73,9 +73,10 @@ even if they all have the maximum length.
 """
 
 ALL_KEYS: Any = "*"
+"""The default pattern. With the type ``str``, it could not be the default of a ``Key``."""
 SCAN_COUNT = 100
 """The approximate number of keys to fetch at a time."""
-SCAN_END = "0"
+SCAN_START = SCAN_END = "0"
 
 
 class BaseStore(ABC):
@@ -211,11 +212,15 @@ class AsyncMethods(BaseStore):
         >>> dictionary.set("colour", "red", nx=True)
         False
         """
-        expiry = () if expires_seconds is None else ("PX", to_ttl_ms(expires_seconds))
-        options = ["NX"] * nx
-        options += ["XX"] * xx
-        options += expiry
-        if len(arguments) != 2 and (len(arguments) != 1 or options):  # noqa: PLR2004 - key and value
+        options: list[str] = []
+        if nx:
+            options.append("NX")
+        if xx:
+            options.append("XX")
+        if expires_seconds is not None:
+            options += ["PX", to_ttl_ms(expires_seconds)]
+        has_key = len(arguments) == 2  # noqa: PLR2004 - key and value
+        if not has_key and (options or len(arguments) != 1):
             raise TypeError("set takes a key and a value")
         return bool(await self._execute_typed(("SET", *arguments, *options), timeout_seconds, bool))
 
@@ -446,13 +451,15 @@ class AsyncMethods(BaseStore):
         >>> sorted(dictionary.scan("user:*"))
         ['user:1', 'user:2']
         """
-        cursor = ""
-        while cursor != SCAN_END:
-            command = ("SCAN", cursor or SCAN_END, "MATCH", pattern, "COUNT", str(SCAN_COUNT))
+        cursor = SCAN_START
+        while True:
+            command = ("SCAN", cursor, "MATCH", pattern, "COUNT", str(SCAN_COUNT))
             result = await self._execute_typed(command, timeout_seconds, tuple)
             cursor, keys = parse_scan_result(result)
             for key in keys:
                 yield key
+            if cursor == SCAN_END:
+                return
 
     async def size(self, *, timeout_seconds: Timeout = None) -> int:
         """Return the number of keys."""
