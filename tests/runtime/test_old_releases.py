@@ -165,3 +165,28 @@ def test_a_peer_of_release_0_14_is_refused_from_its_first_message_on() -> None:
 
 def test_the_run_id_has_the_prefix_by_which_release_0_15_knows_a_new_peer() -> None:
     assert new_run_id().startswith("v")
+
+
+def test_a_probe_of_release_0_14_does_not_end_the_refusal() -> None:
+    """That release leaves its save count out of its probes."""
+    server = MessengerHarness()
+    warnings: list[str] = []
+    server.messenger.old_peers.on_found = warnings.append
+
+    for _ in range(2):
+        server.receive(envelope_to_a(save_count=("b", "0af3", 7)))
+        server.receive(envelope_to_a(WhereAreYou(birth="b", release=CURRENT_RELEASE)))
+
+    assert (server.received, len(server.dropped), len(warnings)) == ([], 4, 1)
+
+
+def test_a_new_server_without_a_state_replaces_a_refused_one() -> None:
+    cluster = Cluster()
+    for uid in "AB":
+        cluster.servers[uid].messenger.old_peers.uids.add("C")
+    assert "upgrade them together" in cluster.servers["A"].connection_advice("C")
+
+    cluster.restart("C", None)
+    cluster.run_until_serving()
+
+    assert not any(cluster.servers[uid].messenger.old_peers.uids for uid in "AB")

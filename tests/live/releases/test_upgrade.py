@@ -323,6 +323,8 @@ def test_a_cluster_of_release_0_14_is_upgraded_together(tmp_path: Path) -> None:
             lambda: cluster.processes["A"].lines_with(TOO_OLD_ADVICE), seconds=WAIT_SECONDS_MAX
         )
         cluster.propose("B", "still served by the others")
+        cluster.wait_for_status("A", lambda status: status["refused_by_reason"]["old release"] > 20)
+        assert len(cluster.processes["A"].lines_with(f"Server A: {TOO_OLD_ADVICE}")) == 1
 
         cluster.kill(*"BC")
         cluster.start(*"BC", options=["--quiet"])

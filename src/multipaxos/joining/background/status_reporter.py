@@ -120,7 +120,7 @@ class ReplicaStatusReporter:
         problem = ""
         not_ready_reason = server.why_not_ready()
         if not_ready_reason:
-            not_ready_reason += server.firewall_advice(*server.connectivity.unresponsive_peers())
+            not_ready_reason += server.connection_advice(*server.connectivity.unresponsive_peers())
             problem = self._with_config_option(f"does not take part: {not_ready_reason}")
         self._update_status(trouble=problem, failure="")
         self._poll_count += 1

@@ -67,7 +67,7 @@ from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.address_book import PeerPosition
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
 from multipaxos.runtime.peers.messenger import PeerMessenger
-from multipaxos.runtime.peers.old_peers import new_run_id
+from multipaxos.runtime.peers.old_peers import describe_old_peer, new_run_id
 from multipaxos.runtime.peers.repeater import Repeater
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 from multipaxos.runtime.ports import DriverHost, Storage, StorageError
@@ -199,7 +199,7 @@ class Node:
             send_probe=self._send_probe,
             request_catch_up=self._request_catch_up,
             log=self.log,
-            advice_for=self.firewall_advice,
+            advice_for=self.connection_advice,
         )
         self.health = Health(self.replica, self.messenger, self.clock.seconds)
         self._save_counts = self.health.saves.counts
@@ -624,10 +624,12 @@ class Node:
             return add_options_to_commands(unserved, {"--config": self.config.path})
         return reason
 
-    def firewall_advice(self, *unresponsive: PeerID) -> str:
-        """Return a clause that names the ports needed to reach the *unresponsive* peers, if any."""
+    def connection_advice(self, *unresponsive: PeerID) -> str:
+        """Return a clause that says how to reach the *unresponsive* peers, if there are any."""
         if not unresponsive:
             return ""
+        if old_peers := self.messenger.old_peers.uids.intersection(unresponsive):
+            return f"; {describe_old_peer(min(old_peers))}"
         local_address = self.config.server(self.uid).peer
         addresses = [local_address, *map(self.messenger.address_book.address_of, unresponsive)]
         ports = sorted({address.port for address in addresses if address is not None})
@@ -709,7 +711,7 @@ class Node:
         why_not_ready = self.why_not_ready()
         # Once the server has a chain, each unresponsive peer gets a warning of its own instead.
         if why_not_ready and not self.replica.chain_id:
-            why_not_ready += self.firewall_advice(*self.connectivity.unresponsive_peers())
+            why_not_ready += self.connection_advice(*self.connectivity.unresponsive_peers())
         self.log.report_readiness(why_not_ready, needs_operator=needs_operator)
         is_stuck = self.health.undecided_seconds >= UNDECIDED_SECONDS
         if is_stuck or self._polls % POLLS_PER_ALARM_CHECK == 0:
