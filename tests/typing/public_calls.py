@@ -33,6 +33,8 @@ def blocking_calls(store: Store, server: BlockingReplicatedValue) -> None:
     assert_type(store.scan("user:*"), Iterator[str])
     assert_type(ReplicatedDict(store, "seats/", type=int).get("a"), int | None)
     assert_type(Queue(store, key="jobs").put("text"), int)
+    Lock(store, key="job").store.set("key", "value")
+    ReplicatedDict(store, "seats/").store.close()
     assert_type(Queue(server, key="jobs").take(), Item | None)
 
 

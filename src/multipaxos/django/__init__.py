@@ -21,7 +21,7 @@ No module may be called ``tasks`` or ``schedules``, because Celery and this app 
 of those names from every installed app.
 """
 
-from multipaxos.django.cache.backend import Cache
+from multipaxos.django.cache import Cache
 from multipaxos.django.scheduling.jobs import schedule
 from multipaxos.django.settings_url import redis_url
 from multipaxos.django.startup import middleware

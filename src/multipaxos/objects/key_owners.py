@@ -52,7 +52,7 @@ def register_dict(store: StoreProtocol, prefix: str) -> list[Owner]:
             f"begin like that: end the prefix with a separator, as in {(prefix or 'seats') + '/'!r}"
             ". To reach data that is already stored, keep the prefix and pass allow_overlap=True"
         )
-    locations = store._locations()  # noqa: SLF001 - not for users
+    locations = _locations_of(store)
     description = f"the dict {prefix!r}"
     shorter_prefixes = _prefixes_of(prefix[:-1])
     _refuse_any(locations, description, _enclosed_dicts, [prefix])
@@ -71,7 +71,7 @@ def register_recipe(store: StoreProtocol, kind: str, key: str, separators: str) 
 
     The recipe owns *key*, and all keys that continue it with one of *separators*.
     """
-    locations = store._locations()  # noqa: SLF001 - not for users
+    locations = _locations_of(store)
     description = f"the {kind} {key!r}"
     own_prefixes = [key + separator for separator in separators]
     enclosing_prefixes = _prefixes_of(key) + own_prefixes
@@ -87,6 +87,12 @@ def _prefixes_of(name: str) -> list[str]:
     """Return the beginnings of *name* that end in a separator."""
     characters = enumerate(name[:CHECKED_CHARACTERS_MAX], 1)
     return [name[:length] for length, character in characters if not character.isalnum()]
+
+
+def _locations_of(store: StoreProtocol) -> Sequence[Hashable]:
+    if hasattr(type(store), "_locations"):
+        return store._locations()  # noqa: SLF001 - not for users
+    return [id(store)]  # A mock in a user's test shares its keys with no other store.
 
 
 def _enter(

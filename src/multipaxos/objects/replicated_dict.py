@@ -31,7 +31,7 @@ from multipaxos.objects.codecs.typed import TypedCodec
 from multipaxos.objects.codecs.untyped import Codec
 from multipaxos.objects.key_owners import register_dict
 from multipaxos.objects.loopless import FinishedCoroutine, is_loop_running
-from multipaxos.objects.store_protocol import BlockingStoreProtocol, StoreProtocol
+from multipaxos.objects.store_protocol import BlockingStoreProtocol, StoreProtocol, is_async_store
 from multipaxos.objects.templates import is_read_by_template
 
 V = TypeVar("V", default=Any)
@@ -107,8 +107,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         recipe, or of a dict with another prefix, that this process has on *store*. *allow_overlap*
         lifts both rules.
         """
-        is_store = hasattr(store, "atomic")
-        if not is_store or (store._is_async and type is None):
+        is_store = hasattr(store.__class__, "atomic")
+        if not is_store or (is_async_store(store) and type is None):
             raise TypeError(
                 "a ReplicatedDict needs a store, such as one from join() or connect(). With a "
                 "store for asyncio, it also needs type="
@@ -118,9 +118,11 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
                 'a ReplicatedDict needs a prefix, as in ReplicatedDict(store, "seats/"). The data '
                 'of a dict that had no prefix is under "dict/"'
             )
-        self.store = store
-        self._blocking_store = cast("BlockingStoreProtocol", store)
-        """The store outside an atomic function. There, ``_current_attempt`` refuses any other."""
+        self.store: Any = store
+        """The store that the program has given, with all its methods."""
+        self._store = cast("BlockingStoreProtocol", store)
+        """The blocking methods are called only after ``_current_attempt`` has allowed that."""
+        self._is_async = is_async_store(store)
         self.prefix = prefix
         self._codec = Codec() if type is None else TypedCodec(type)
         self._registration = None if allow_overlap else register_dict(store, prefix)
@@ -136,9 +138,9 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     @override
     def __setitem__(self, key: str, value: V) -> None:
         full_key = self._writable_full_key(key)
-        attempt = current_attempt(self.store)
+        attempt = current_attempt(self._store)
         if attempt is None:
-            setter = "await d.aset" if self.store._is_async else "d.set"
+            setter = "await d.aset" if self._is_async else "d.set"
             raise TypeError(
                 f"cannot assign to {full_key!r} outside an atomic function, where d[key] += 1 "
                 "could lose an update. To change a value, use a function under @store.atomic. To "
@@ -152,7 +154,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         attempt = self._current_attempt()
         if attempt and attempt.has(full_key):
             attempt.delete(full_key)
-        elif attempt or not self._blocking_store.delete(full_key):
+        elif attempt or not self._store.delete(full_key):
             raise KeyError(key)
 
     @override
@@ -163,7 +165,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         full_key = self._full_key(key)
         if attempt:
             return attempt.has(full_key)
-        return bool(self._blocking_store.exists(full_key))
+        return bool(self._store.exists(full_key))
 
     @override
     def __iter__(self) -> Iterator[str]:
@@ -171,7 +173,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         if attempt:
             full_keys = attempt.list_keys(self.prefix)
         else:
-            full_keys = self._blocking_store.keys(escape_pattern(self.prefix) + "*")
+            full_keys = self._store.keys(escape_pattern(self.prefix) + "*")
         # Hide the temporary keys with which atomic functions reserve contended keys.
         return (
             key.removeprefix(self.prefix)
@@ -209,7 +211,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         full_key = self._full_key(key)
         if attempt := self._current_attempt():
             return attempt.get(full_key, self._codec) if attempt.has(full_key) else default
-        json_by_key = {full_key: self.store.get(full_key)}
+        json_by_key = {full_key: self._store.get(full_key)}
         return self._decode_all(json_by_key).get(key, default)
 
     def set(self, key: str, value: V, expires_seconds: float | timedelta | None = None) -> None:
@@ -230,7 +232,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     def get_many(self, *keys: str) -> list[V | None]:
         """Return the values of *keys* with one read; None for each key that does not exist."""
         if (attempt := self._current_attempt()) is None:
-            return [*self.store.atomic(self.get_many)(*keys)]
+            return [*self._store.atomic(self.get_many)(*keys)]
         attempt.require_keys(map(self._full_key, keys))
         return [*map(self.get, keys)]
 
@@ -246,7 +248,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         self._refuse_await_in_atomic_function()
 
         async def get() -> Any:
-            json_by_key = {full_key: await self._await(partial(self.store.get, full_key))}
+            json_by_key = {full_key: await self._await(partial(self._store.get, full_key))}
             return self._decode_all(json_by_key).get(key, default)
 
         return get()
@@ -261,10 +263,10 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         """
         ttl_ms = _to_optional_ttl_ms(expires_seconds)
         self._refuse_await_in_atomic_function()
-        if self.store._can_caller_await():
+        if self._store._can_caller_await():
             return self._await(partial(self._overwrite, {key: value}, ttl_ms))
         write = partial(self._overwrite_in_attempt, {key: value}, ttl_ms)
-        self.store._atomic_without_loop(write)()
+        self._store._atomic_without_loop(write)()
         return FinishedCoroutine(None)
 
     def expire(self, key: str, seconds: float | timedelta | None) -> bool:
@@ -283,9 +285,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         seconds = _to_seconds(seconds)
         ttl_ms = _to_optional_ttl_ms(seconds)
         if (attempt := self._current_attempt()) is None:
-            return self._blocking_store.expire(full_key, seconds) or (
-                seconds is None and key in self
-            )
+            return self._store.expire(full_key, seconds) or (seconds is None and key in self)
         if exists := attempt.has(full_key):
             attempt.expire(full_key, ttl_ms)
         return exists
@@ -294,7 +294,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         """Return an ordinary dict of all items, as they were at one moment."""
         if self._current_attempt():
             return {key: self[key] for key in self}
-        return self._decode_all(self._blocking_store.get_prefix(self.prefix))
+        return self._decode_all(self._store.get_prefix(self.prefix))
 
     @override
     def keys(self) -> KeysView[str]:
@@ -339,9 +339,9 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         if any(object_id in ORIGIN_REGISTRY.entries for object_id in default_objects):
             # The registry lists objects that were read from JSON with fields that their class
             # does not declare. Only an atomic function preserves those fields.
-            value = self.store.atomic(self.setdefault)(key, default)
+            value = self._store.atomic(self.setdefault)(key, default)
         else:
-            old_json = self._blocking_store.call("SET", full_key, default_json, "NX", "GET")
+            old_json = self._store.call("SET", full_key, default_json, "NX", "GET")
             stored_json = default_json if old_json is None else old_json
             value = self._decode_all({full_key: stored_json})[key]
         self._refuse_mutable_copies({key: value})
@@ -361,7 +361,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
                 return super().pop(key)
             # The value is read and decoded before it is deleted. After GETDEL, it would be lost
             # with a long reply, which the servers do not keep for a retry.
-            return self.store.atomic(self.pop)(key)
+            return self._store.atomic(self.pop)(key)
         except KeyError:
             if default is _MISSING:
                 raise
@@ -380,7 +380,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         """Remove all items. An item that is added meanwhile may stay."""
         if self._current_attempt():
             raise TypeError("an atomic function cannot clear a dict: use store.delete_prefix")
-        self._blocking_store.delete_prefix(self.prefix)
+        self._store.delete_prefix(self.prefix)
 
     # A template calls the method that a missing key names, as in {{ labels.clear }}.
     clear.alters_data = popitem.alters_data = True  # type: ignore[attr-defined]
@@ -389,12 +389,10 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         """Write *items* outside an atomic function. With an asyncio store, await the result."""
         if self._codec.type is not None or ttl_ms is not None:
             # Only an atomic function preserves the unknown fields of an object that was read.
-            return self.store.atomic(partial(self._overwrite_in_attempt, items, ttl_ms))()
+            return self._store.atomic(partial(self._overwrite_in_attempt, items, ttl_ms))()
         values = {self._writable_full_key(key): value for key, value in items.items()}
         encode = self._codec.encode
-        return self._blocking_store.set_many(
-            {key: encode(key, value) for key, value in values.items()}
-        )
+        return self._store.set_many({key: encode(key, value) for key, value in values.items()})
 
     def _overwrite_in_attempt(self, items: dict[str, V], ttl_ms: str | None) -> None:
         attempt = self._current_attempt()
@@ -429,7 +427,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
             )
 
     def _refuse_await_in_atomic_function(self) -> None:
-        if current_attempt(self.store):
+        if current_attempt(self._store):
             raise TypeError("an atomic function cannot await: use get and set")
 
     async def _await(self, call_store: Callable[[], Any]) -> Any:
@@ -438,14 +436,14 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
         if not (is_loop_running() and asyncio.current_task()):
             raise TypeError("aget and aset need asyncio: use a function under @store.atomic")
-        if self.store._is_async:
+        if self._is_async:
             return await call_store()
         return await asyncio.to_thread(call_store)
 
     def _current_attempt(self) -> Attempt | None:
         """Return the current attempt of the atomic function that the caller is in, if any."""
-        attempt = current_attempt(self.store)
-        if attempt is None and self.store._is_async:
+        attempt = current_attempt(self._store)
+        if attempt is None and self._is_async:
             raise TypeError(
                 "with an asyncio store, await the dict's aget and aset, or use the dict in a "
                 "function under @store.atomic"

@@ -6,6 +6,7 @@ hidden from users, but not from this library.
 """
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
+from inspect import iscoroutinefunction
 from typing import Any, Protocol
 
 from multipaxos.chain.outcomes import Outcome
@@ -19,9 +20,8 @@ class StoreProtocol(Protocol):
     def timeout_seconds(self) -> float:
         """How long a call waits."""
 
-    @property
-    def _is_async(self) -> bool:
-        """Whether the public methods return coroutines."""
+    def execute(self, *command: str, timeout_seconds: float | None = None) -> Any:
+        """Return the outcome of *command*, or a coroutine for it."""
 
     def atomic(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Make *function* atomic."""
@@ -40,6 +40,11 @@ class StoreProtocol(Protocol):
 
     def _atomic_without_loop(self, function: Callable[[], None]) -> Callable[[], None]:
         """Make *function* atomic for a caller that cannot await. Its calls block."""
+
+
+def is_async_store(store: StoreProtocol) -> bool:
+    """Return whether the public methods of *store* return coroutines."""
+    return iscoroutinefunction(store.execute)
 
 
 class AsyncStoreProtocol(StoreProtocol, Protocol):

@@ -1,7 +1,7 @@
 """
 Coordination recipes like those of ZooKeeper's client kazoo: locks, elections, queues and more.
 
-Each takes a store (a connected client). As in kazoo, a ``Party`` tracks the members of a group.
+Each takes a store. As in kazoo, a ``Party`` tracks the members of a group.
 
 Reading order:
 

@@ -153,8 +153,6 @@ class AsyncMethods(BaseStore):
     in that class the public methods cannot be awaited.
     """
 
-    _is_async = True
-
     @abstractmethod
     async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         """Run any *command* and return its outcome. A failed outcome is returned, not raised."""
@@ -548,8 +546,6 @@ class BlockingMethods(BaseStore):
 
     They are generated from the coroutines of :class:`AsyncMethods`.
     """
-
-    _is_async = False
 
     @abstractmethod
     def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:

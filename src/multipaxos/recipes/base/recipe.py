@@ -19,6 +19,7 @@ from multipaxos.client.calls import to_strings
 from multipaxos.errors import MultipaxosError
 from multipaxos.objects.atomic.attempt import NonAtomicMethod
 from multipaxos.objects.key_owners import register_recipe
+from multipaxos.objects.store_protocol import is_async_store
 from multipaxos.recipes.execution.callbacks import Callback
 from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner, is_outage, log
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
@@ -112,7 +113,9 @@ class Recipe:
         if self.session is not None and explicit_options:
             raise TypeError(f"{min(explicit_options)} belongs to the session: pass it there")
         self.runner: Any = store.runner if isinstance(store, Recipe) else _get_runner(store)
-        self.store: RecipeStore = self.runner.store
+        self._store: RecipeStore = self.runner.store
+        self.store: Any = self._store
+        """The store that the program has given, with all its methods."""
         self._check_kind_of_store()
         if on_doubt is not None:
             explicit_options["on_doubt"] = Callback(on_doubt, self.runner, role="on_doubt")
@@ -199,7 +202,7 @@ class KeyedRecipe(Recipe):
         if not isinstance(self.key, str):
             raise TypeError(f"key must be a string, not {key!r}")
         kind = type(self).__name__
-        self._registration = register_recipe(self.store, kind, self.key, self.key_separators)
+        self._registration = register_recipe(self._store, kind, self.key, self.key_separators)
 
     def _outage_tolerant_call(self, seconds: float | None) -> "_OutageTolerantCall":
         call = self._new_call(seconds)
@@ -252,7 +255,7 @@ def _get_runner(store: RecipeStore | RecipeRunner) -> RecipeRunner:
     if not hasattr(store, "execute"):
         raise TypeError(f"a recipe needs a connected store or a session, not {store!r}")
     runner_type: type[RecipeRunner] = ThreadRunner
-    if store._is_async:  # noqa: SLF001 - not for users
+    if is_async_store(store):
         from multipaxos.recipes.execution.async_runner import AsyncRunner  # noqa: PLC0415 - imports asyncio
 
         runner_type = AsyncRunner

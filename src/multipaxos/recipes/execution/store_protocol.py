@@ -23,9 +23,6 @@ class RecipeStore(StoreProtocol, Protocol):
     def _make_pool(self) -> Callable[[], SessionPool] | None:
         """Returns a pool with new connections; None unless the store is from ``join``."""
 
-    def execute(self, *command: str, timeout_seconds: float | None = None) -> Any:
-        """Return the outcome of *command*, or a coroutine for it."""
-
     def watch(
         self, key: str | None, *, prefix: str | None, from_link: int, yield_missed: bool
     ) -> Any:

@@ -213,18 +213,18 @@ class AsyncQueue(BaseQueue):
 
     def _put(self, text: Any, delay_seconds: float | timedelta) -> int | Coroutine[Any, Any, int]:
         number, addition = self._new_item(text, delay_seconds)
-        if attempt := current_attempt(self.store):
+        if attempt := current_attempt(self._store):
             attempt.add(addition)
             return number
         if self.runner.can_caller_await():
             return self._send_put(number, addition)
 
         def add() -> None:
-            attempt = current_attempt(self.store)
+            attempt = current_attempt(self._store)
             assert attempt is not None, "this is an atomic function"
             attempt.add(addition)
 
-        self.store._atomic_without_loop(add)()  # noqa: SLF001 - not for users
+        self._store._atomic_without_loop(add)()  # noqa: SLF001 - not for users
         return FinishedCoroutine(number)
 
     def start(self, job: Callable[[Item], object], concurrency: int = 1) -> None:
@@ -301,7 +301,7 @@ class Queue(BaseQueue):
         outside raises UnknownOutcomeError, the item may or may not be in the queue.
         """
         number, addition = self._new_item(text, delay_seconds)
-        if attempt := current_attempt(self.store):
+        if attempt := current_attempt(self._store):
             attempt.add(addition)
             return number
         return run_blocking(self._send_put(number, addition))

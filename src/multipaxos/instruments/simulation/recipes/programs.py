@@ -1,7 +1,7 @@
 """A simulated application, with its clock, tasks and client, that uses our asyncio recipes."""
 
 import json
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Hashable
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -275,9 +275,6 @@ class ClientProgram(AsyncRunner):
         if call.outcome is None or self.is_cut_off or not is_final:
             return Unknown(reason="no server answered in time")
         return call.outcome
-
-    def _locations(self) -> list[Hashable]:
-        return [id(self)]
 
     def watch(
         self, key: str | None, *, prefix: str | None, from_link: int, yield_missed: bool
