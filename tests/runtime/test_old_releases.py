@@ -8,7 +8,7 @@ from harness.virtual.cluster import Cluster
 from tests.runtime.fake_sockets import MessengerHarness, envelope_to_a
 
 from multipaxos.chain.links import Code, Outcome, Refused, RequestID, Unknown
-from multipaxos.chain.messages import CURRENT_RELEASE, WhereAreYou
+from multipaxos.chain.messages import CURRENT_RELEASE, IAmAt, WhereAreYou
 from multipaxos.cli.status import format_statuses
 from multipaxos.health.alarms import lost_majority_advice
 from multipaxos.machines.dictionary import Dictionary
@@ -181,12 +181,27 @@ def test_a_probe_of_release_0_14_does_not_end_the_refusal() -> None:
 
 
 def test_a_new_server_without_a_state_replaces_a_refused_one() -> None:
-    cluster = Cluster()
-    for uid in "AB":
-        cluster.servers[uid].messenger.old_peers.uids.add("C")
-    assert "upgrade them together" in cluster.servers["A"].connection_advice("C")
+    server = MessengerHarness()
+    server.receive(envelope_to_a(save_count=("b", "0af3", 7)))
+    reply = IAmAt(
+        asked_in="a",
+        birth="new",
+        newborn=True,
+        may_have_voted_on=0,
+        founders=(),
+        founding=None,
+        release=CURRENT_RELEASE,
+    )
 
-    cluster.restart("C", None)
-    cluster.run_until_serving()
+    server.receive(envelope_to_a(reply))
+    server.receive(envelope_to_a(WhereAreYou(birth="new", release=CURRENT_RELEASE)))
 
-    assert not any(cluster.servers[uid].messenger.old_peers.uids for uid in "AB")
+    assert [type(envelope.message) for envelope in server.received] == [WhereAreYou]
+
+
+def test_the_silence_of_a_refused_peer_is_not_blamed_on_the_firewall() -> None:
+    server = Cluster().servers["A"]
+    server.messenger.old_peers.uids.add("B")
+
+    assert "upgrade them together" in server.connection_advice("B")
+    assert "must be open" in server.connection_advice("C")

@@ -44,7 +44,8 @@ class StoreProtocol(Protocol):
 
 def is_async_store(store: StoreProtocol) -> bool:
     """Return whether the public methods of *store* return coroutines."""
-    return iscoroutinefunction(store.execute)
+    # Ask the class first, because a method of a mock with a spec looks like a coroutine function.
+    return iscoroutinefunction(getattr(store.__class__, "execute", store.execute))
 
 
 class AsyncStoreProtocol(StoreProtocol, Protocol):
