@@ -2,6 +2,7 @@
 
 import shlex
 import signal
+import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -11,7 +12,8 @@ from click.testing import CliRunner, Result
 from tools.checks import __main__ as command_line
 from tools.checks import parts as definitions
 from tools.checks import runner
-from tools.checks.parts import Part
+from tools.checks.parts import MANUAL, NO_MARKDOWN, Part
+from tools.checks.results import NAME_WIDTH
 from tools.surroundings.report import format_report
 
 pytestmark = pytest.mark.slow
@@ -23,15 +25,32 @@ Check = Callable[..., Result]
 
 
 @pytest.fixture
-def check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Check]:
+def checkout(tmp_path: Path) -> Path:
+    """Return a repository with a staged file and some Markdown. Parts do not run in it."""
+    root = tmp_path / "checkout"
+    for name in ("code.py", "CHANGELOG.md", "docs/page.md", "src/chapter.md"):
+        (root / name).parent.mkdir(exist_ok=True)
+        (root / name).write_text("first")
+    (root / ".gitignore").write_text("ignored")
+    subprocess.run(["/bin/sh", "-c", "git init --quiet && git add ."], cwd=root, check=True)
+    return root
+
+
+@pytest.fixture
+def check(tmp_path: Path, checkout: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Check]:
     """Yield a function that runs parts in *tmp_path*, as if they were all of a tier."""
 
-    def run(*parts: Part, tier: str = "release-check") -> Result:
+    def run(*parts: Part, tier: str = "release-check", only: Part | None = None) -> Result:
         for names in (command_line.TIERS, command_line.PARTS_BY_NAME):
             monkeypatch.setitem(names, tier, [*parts])
-        return CliRunner().invoke(command_line.main, [tier], catch_exceptions=False)
+        if only:
+            monkeypatch.setitem(command_line.PARTS_BY_NAME, only.name, [only])
+            monkeypatch.setattr(command_line.main.params[0].type, "choices", [only.name, tier])
+        name = only.name if only else tier
+        return CliRunner().invoke(command_line.main, [name], catch_exceptions=False)
 
     monkeypatch.setattr(runner, "ROOT", tmp_path)
+    monkeypatch.setattr(command_line, "ROOT", checkout)
     monkeypatch.setattr(runner, "CLEANUP_SECONDS_MAX", 0.1)
     monkeypatch.setattr(command_line, "LOGS", tmp_path)
     numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -44,7 +63,12 @@ def check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Check]:
 def table(result: Result) -> dict[str, tuple[str, str]]:
     """Return the outcome and the note of each row in the final table."""
     *rows, _total = result.output.rpartition("min:s\n")[2].splitlines()
-    return {row[:17].strip(): (row[17:31].strip(), row[40:]) for row in rows}
+    rests = {row[:NAME_WIDTH].strip(): row[NAME_WIDTH:] for row in rows}
+    return {name: (rest[:14].strip(), rest[23:]) for name, rest in rests.items()}
+
+
+def outcomes(result: Result) -> list[str]:
+    return [outcome for outcome, _note in table(result).values()]
 
 
 def test_the_exit_code_is_zero_if_all_parts_pass(check: Check) -> None:
@@ -144,6 +168,108 @@ def test_a_part_that_runs_alone_overlaps_with_no_other(check: Check, tmp_path: P
     check(*parts)
 
     assert (tmp_path / "order").read_text().split() == [*"aabbcc"]
+
+
+def test_a_second_run_goes_on_with_the_parts_that_have_not_passed(
+    check: Check, tmp_path: Path
+) -> None:
+    parts = [
+        Part("once", command="echo ran >>runs", runs_alone=True),
+        Part("failed", command="test -e mended", runs_alone=True),
+        Part("lacked", needs="test -e mended", runs_alone=True),
+        Part("stopped", command="test -e mended || { kill $PPID; sleep 600; }", runs_alone=True),
+        PASSES,
+    ]
+    check(*parts)
+    (tmp_path / "mended").touch()
+
+    second, third = check(*parts), check(*parts)
+
+    assert (second.exit_code, outcomes(second)) == (0, ["passed before", *4 * ["passed"]])
+    assert (third.exit_code, outcomes(third)) == (0, 5 * ["passed before"])
+    assert (tmp_path / "runs").read_text() == "ran\n"
+    assert (tmp_path / "once.log").exists()
+
+
+@pytest.mark.parametrize(
+    "change, repeated",
+    [
+        ("echo second >code.py", "all manual none"),
+        ("touch untracked.py", "all manual none"),
+        ("rm code.py", "all manual none"),
+        ("mv code.py moved.py", "all manual none"),
+        ("chmod +x code.py", "all manual none"),
+        ("echo second >src/chapter.md", "all manual none"),
+        ("echo second >docs/page.md", "all manual"),
+        ("touch docs/untracked.md", "all manual"),
+        ("echo second >CHANGELOG.md", "all"),
+        ("touch code.py ignored", ""),
+        ("git rm --quiet --cached code.py", ""),
+    ],
+)
+def test_a_change_repeats_the_parts_whose_result_it_could_change(
+    check: Check, checkout: Path, change: str, repeated: str
+) -> None:
+    parts = [Part("all"), Part("manual", markdown=MANUAL), Part("none", markdown=NO_MARKDOWN)]
+    check(*parts)
+
+    subprocess.run(["/bin/sh", "-c", change], cwd=checkout, check=True)
+
+    rows = table(check(*parts))
+    assert [name for name in rows if rows[name][0] == "passed"] == repeated.split()
+
+
+@pytest.mark.parametrize("change", ["echo second >", "touch -t 200001010000"])
+def test_a_part_stays_due_if_a_file_changes_while_it_runs(check: Check, change: str) -> None:
+    """A file with a new time and its old content may have had another content in between."""
+    result = check(Part("edited", command=f"{change} checkout/code.py"))
+
+    note = "passed, but a file has changed during the run"
+    assert (result.exit_code, table(result)) == (1, {"edited": ("due", note)})
+
+
+def test_a_pass_with_other_options_of_pytest_does_not_count(
+    check: Check, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setenv("PYTEST_ADDOPTS", "-k few")
+        check(PASSES)
+
+    assert outcomes(check(PASSES)) == ["passed"]
+
+
+def test_the_table_of_one_part_says_which_others_are_due(check: Check) -> None:
+    parts = [Part("earlier"), Part("now"), Part("later")]
+    check(*parts, only=parts[0])
+
+    result = check(*parts, only=parts[1])
+
+    assert (result.exit_code, outcomes(result)) == (0, ["passed before", "passed", "due"])
+
+
+def test_a_named_part_runs_again_and_is_due_if_it_fails(check: Check, tmp_path: Path) -> None:
+    flaky = Part("flaky", command="test ! -e broken")
+    check(flaky, PASSES)
+    (tmp_path / "broken").touch()
+
+    again = check(flaky, PASSES, only=flaky)
+
+    assert outcomes(again) == ["failed", "passed before"]
+    assert outcomes(check(flaky, PASSES, only=PASSES)) == ["due", "passed"]
+
+
+def test_a_damaged_record_makes_its_part_due(check: Check, tmp_path: Path) -> None:
+    check(PASSES)
+
+    (tmp_path / "passes.passed").write_text('{"finger')
+
+    assert outcomes(check(PASSES)) == ["passed"]
+
+
+def test_the_tiers_of_ci_remember_nothing(check: Check) -> None:
+    check(PASSES, tier="test")
+
+    assert outcomes(check(PASSES, tier="test")) == ["passed"]
 
 
 def test_an_unknown_name_is_refused_with_the_list_of_names() -> None:

@@ -3,12 +3,14 @@
 import signal
 import sys
 import time
+from collections.abc import Callable
 from itertools import chain
 from threading import Event
 
 import click
-from tools.checks.parts import QUICK_TESTS, ROOT, TIERS
-from tools.checks.results import Outcome, format_table
+from tools.checks.memory import Memory
+from tools.checks.parts import QUICK_TESTS, ROOT, TIERS, Part
+from tools.checks.results import Outcome, Result, format_table
 from tools.checks.runner import run_parts
 
 LOGS = ROOT / "build" / "checks"
@@ -20,8 +22,53 @@ PARTS_BY_NAME = TIERS | {part.name: [part] for part in chain([QUICK_TESTS], *TIE
     "names", metavar="PARTS...", nargs=-1, required=True, type=click.Choice([*PARTS_BY_NAME])
 )
 def main(names: tuple[str, ...]) -> None:
-    """Run these parts, or whole tiers. The exit code is 1 unless all have passed."""
+    """
+    Run these parts, or whole tiers. The exit code is 1 unless all have passed.
+
+    A part of the release check that has passed for the present tree runs only if it is named.
+    """
     parts = [*dict.fromkeys(part for name in names for part in PARTS_BY_NAME[name])]
+    began = time.monotonic()
+
+    if {*parts} & {*TIERS["release-check"]}:
+        rows = _run_with_memory(parts, names)
+    else:
+        rows = _run(parts, lambda _part, _result: None)
+
+    print(f"\nThe logs are in {LOGS}.\n")
+    print(format_table([*rows.values()], time.monotonic() - began))
+    passes = (Outcome.PASSED, Outcome.PASSED_BEFORE)
+    sys.exit(any(rows[part].outcome not in passes for part in parts))
+
+
+def _run_with_memory(parts: list[Part], names: tuple[str, ...]) -> dict[Part, Result]:
+    """Run the *parts* that are due or named. Return a row also for the other parts of the tier."""
+    tier = TIERS["release-check"]
+    memory = Memory(ROOT, LOGS)
+    to_run = [
+        part for part in parts if part not in tier or part.name in names or not memory.recall(part)
+    ]
+    for part in to_run:
+        memory.forget(part)
+
+    results = _run(to_run, memory.remember)
+
+    memory = Memory(ROOT, LOGS)  # The tree may have changed meanwhile.
+    rows = {part: _row(part, results.get(part), memory) for part in tier}
+    return rows | {part: results[part] for part in parts if part not in tier}
+
+
+def _row(part: Part, result: Result | None, memory: Memory) -> Result:
+    """Return how *part* stands for the present tree. *result* is None if it has not run now."""
+    remembered = memory.recall(part)
+    if result is None:
+        return remembered or Result(part.name, Outcome.DUE, 0, "")
+    if result.outcome is Outcome.PASSED and not remembered:
+        return Result(part.name, Outcome.DUE, 0, "passed, but a file has changed during the run")
+    return result
+
+
+def _run(parts: list[Part], on_result: Callable[[Part, Result], None]) -> dict[Part, Result]:
     interrupted = Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: interrupted.set())
@@ -29,13 +76,7 @@ def main(names: tuple[str, ...]) -> None:
         signal.signal(signal.SIGHUP, lambda *_: interrupted.set())
     # Everyday checks must pass on a laptop that has no Redis or browser.
     may_skip = [QUICK_TESTS, *TIERS["test"], *TIERS["test-slow"]]
-    began = time.monotonic()
-
-    results = run_parts(parts, LOGS, may_skip=may_skip, interrupted=interrupted)
-
-    print(f"\nThe logs are in {LOGS}.\n")
-    print(format_table(results, time.monotonic() - began))
-    sys.exit(any(result.outcome is not Outcome.PASSED for result in results))
+    return run_parts(parts, LOGS, may_skip=may_skip, interrupted=interrupted, on_result=on_result)
 
 
 if __name__ == "__main__":

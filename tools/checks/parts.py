@@ -19,6 +19,15 @@ PYTHONS: list[str] = re.findall(
 NEWEST_FOR_CI = "3.15"
 """The newest Python on which nothing in requirements/test.txt takes minutes to compile."""
 
+# What a part may read of the Markdown files. Each entry is the beginning of a path.
+ALL_MARKDOWN = ("",)
+NO_MARKDOWN = ()
+README = ("README.md",)
+"""Each installation of the project copies this file into the package's metadata."""
+MANUAL = (*README, "docs/")
+PACKAGED = ("src/", "example/")
+"""The Markdown in these folders belongs to the product, and so counts as code."""
+
 
 @dataclass(frozen=True)
 class Tests:
@@ -69,6 +78,12 @@ class Part:
     """Whether the part needs the whole machine. Otherwise two parts run at a time."""
     minutes_max: float = 45
     """After this time, the part counts as hanging."""
+    markdown: tuple[str, ...] = ALL_MARKDOWN
+    """The Markdown files that it may read. After a change to any other, its pass still holds."""
+
+    def depends_on(self, path: str) -> bool:
+        """Return whether a change to the file at *path* could change the part's result."""
+        return not path.endswith(".md") or path.startswith((*PACKAGED, *self.markdown))
 
     def commands(self) -> list[str]:
         """Return the commands that must all succeed."""

@@ -16,14 +16,17 @@ PASSED_TESTS = re.compile(r"^=+ (\d+) passed", re.MULTILINE)
 MAKES_OWN_LINE = re.compile(r"^make(\[\d+\])?: (\w+ directory |\*\*\* \[).*", re.MULTILINE)
 """Matches what make adds to the output of a command that has failed."""
 INSTALL = "apt-get install "
+NAME_WIDTH = 31
 
 
 class Outcome(StrEnum):
-    """How a part has ended."""
+    """How a part has ended, or why it has not run."""
 
     PASSED = "passed"
+    PASSED_BEFORE = "passed before"
     FAILED = "failed"
     COULD_NOT_RUN = "could not run"
+    DUE = "due"
 
 
 @dataclass(frozen=True)
@@ -37,7 +40,8 @@ class Result:
 
     def row(self) -> str:
         """Return the result as a line of the table."""
-        return f"{self.name:<17}{self.outcome:<14}{_clock(self.seconds):>7}  {self.note}".rstrip()
+        clock = "" if self.outcome is Outcome.DUE else _clock(self.seconds)
+        return f"{self.name:<{NAME_WIDTH}}{self.outcome:<14}{clock:>7}  {self.note}".rstrip()
 
 
 def outcome_of(exit_code: int, log: str, *, may_skip: bool) -> tuple[Outcome, str]:
@@ -67,8 +71,8 @@ def _summarize_skipped(skipped: list[tuple[str, str]]) -> str:
 def format_table(results: list[Result], seconds: float) -> str:
     """Return a row for each of the *results*, and a total for a run that took *seconds*."""
     counts = Counter(result.outcome for result in results)
-    total = ", ".join(f"{counts[outcome]} {outcome}" for outcome in Outcome)
-    header = f"{'part':<17}{'result':<14}{'min:s':>7}"
+    total = ", ".join(f"{counts[outcome]} {outcome}" for outcome in Outcome if counts[outcome])
+    header = f"{'part':<{NAME_WIDTH}}{'result':<14}{'min:s':>7}"
     return "\n".join([header, *map(Result.row, results), f"{total}, in {_clock(seconds)}"])
 
 

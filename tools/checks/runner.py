@@ -5,13 +5,13 @@ import shlex
 import signal
 import subprocess
 import time
-from collections.abc import Container, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from pathlib import Path
 from threading import Event
 
 from tools.checks.parts import ROOT, Part
-from tools.checks.results import UNAVAILABLE, Outcome, Result, outcome_of
+from tools.checks.results import NAME_WIDTH, UNAVAILABLE, Outcome, Result, outcome_of
 
 JOBS = 2
 POLL_SECONDS = 0.1
@@ -75,11 +75,17 @@ class Job:
 
 
 def run_parts(
-    parts: Sequence[Part], logs: Path, *, may_skip: Container[Part], interrupted: Event
-) -> list[Result]:
+    parts: Sequence[Part],
+    logs: Path,
+    *,
+    may_skip: Container[Part],
+    interrupted: Event,
+    on_result: Callable[[Part, Result], None],
+) -> dict[Part, Result]:
     """
     Start the *parts* in order, and return a result for each, even after an interruption.
 
+    *on_result* gets each result as soon as its part has ended.
     Only the parts in *may_skip* pass if they skip a test. The output of a part is printed if the
     part has not passed, or while it runs if it is the only one.
     """
@@ -93,7 +99,7 @@ def run_parts(
         while jobs or (waiting and not interrupted.is_set()):
             while waiting and not interrupted.is_set() and _has_room(jobs, waiting[0]):
                 part = waiting.pop(0)
-                print(f"{part.name:<17}started", flush=True)
+                print(f"{part.name:<{NAME_WIDTH}}started", flush=True)
                 jobs.append(Job(part, logs / f"{part.name}.log"))
             time.sleep(POLL_SECONDS)
             for job in jobs.copy():
@@ -103,11 +109,12 @@ def run_parts(
                 if result:
                     jobs.remove(job)
                     results[job.part] = result
+                    on_result(job.part, result)
                     print(result.row(), flush=True)
     finally:  # Printing fails once the terminal or a pipe has closed.
         for job in jobs:
             job.stop()
-    return [*results.values()]
+    return results
 
 
 def _has_room(jobs: list[Job], part: Part) -> bool:
