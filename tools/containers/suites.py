@@ -45,8 +45,9 @@ FAULTS = [
     Scenario("pause", faults.pause, FAULT_LIMITS),
     Scenario("volume", faults.lose_volume, FAULT_LIMITS),
 ]
+VOTERS = Scenario("voters", procedures.grow_and_shrink, FAULT_LIMITS)
+ROLLOUTS = Scenario("five-rollouts", partial(faults.roll_out, times=5), ROLLOUT)
 PROCEDURES = [
-    Scenario("voters", procedures.grow_and_shrink, FAULT_LIMITS),
     Scenario("release", procedures.change_release, ROLLOUT),
     Scenario("restore", procedures.restore, OUTAGE_LIMITS),
     Scenario("recover", procedures.recover, OUTAGE_LIMITS),
@@ -54,14 +55,12 @@ PROCEDURES = [
     Scenario("crashes", procedures.restore_after_crashes, OUTAGE_LIMITS),
 ]
 
-# The longest suites come first.
 SUITES: list[Suite[Any]] = [
-    Suite(
-        "rollouts",
-        Kubernetes,
-        [Scenario("ten-rollouts", partial(faults.roll_out, times=10), ROLLOUT)],
-    ),
-    Suite("procedures", Kubernetes, [NIGHTLY, *PROCEDURES]),
+    # Ten rollouts in one suite would take too long for a part of the release check.
+    Suite("rollouts", Kubernetes, [ROLLOUTS]),
+    Suite("more-rollouts", Kubernetes, [ROLLOUTS]),
+    Suite("voters", Kubernetes, [NIGHTLY, VOTERS]),
+    Suite("procedures", Kubernetes, PROCEDURES),
     Suite(
         "faults",
         Kubernetes,
@@ -75,7 +74,7 @@ SUITES: list[Suite[Any]] = [
             SECRET,
         ],
     ),
-    Suite("compose", Compose, [PAGES, *FAULTS, SECRET, *PROCEDURES]),
+    Suite("compose", Compose, [PAGES, *FAULTS, SECRET, VOTERS, *PROCEDURES]),
     Suite(
         "django",
         DjangoProject,

@@ -1,7 +1,7 @@
 """
 Tests the operator's manual on Debian hosts in containers: ``python -m tools.hosts --help``.
 
-A "play" is one run through the manual's procedures, while a client keeps writing.
+A "play" runs some of the manual's procedures on new hosts, while a client keeps writing.
 """
 
 import os
@@ -15,7 +15,7 @@ import click
 from tools.hosts.django_units import check_units
 from tools.hosts.machines import CHECKOUT, make_image
 from tools.hosts.operator import Operator, log
-from tools.hosts.steps import STEPS
+from tools.hosts.steps import PLAYS
 
 REQUIRED_PACKAGES = {
     "debootstrap": "debootstrap",
@@ -23,52 +23,57 @@ REQUIRED_PACKAGES = {
     "ip": "iproute2",
     "ssh": "openssh-client",
 }
-STEP_NAMES = [*STEPS]
+BUILD = CHECKOUT / "build/hosts"
+LISTING = "\n".join(f"{name}: {', '.join(steps)}" for name, steps in PLAYS.items())
 
 hosts_argument = click.argument("hosts", nargs=-1, type=click.Choice([*"ABCDEFG"]))
 
 
 @click.group()
-@click.option("--folder", type=Path, default=CHECKOUT / "build/hosts", help="For all its files.")
+@click.option("--cache", type=Path, default=BUILD, help="For the image and the wheels.")
+@click.option("--folder", type=Path, default=BUILD, help="For the machines of one play at a time.")
 @click.pass_context
-def main(context: click.Context, folder: Path) -> None:
+def main(context: click.Context, cache: Path, folder: Path) -> None:
     """Try the manual on the hosts A to G, at 10.0.0.1 to 10.0.0.7 in a network of their own."""
     if os.geteuid() != 0 or not all(map(shutil.which, REQUIRED_PACKAGES)):
         sys.exit(f"This needs root, and: apt-get install {' '.join(REQUIRED_PACKAGES.values())}")
-    folder.mkdir(parents=True, exist_ok=True)
-    context.obj = Operator(folder.resolve())
+    for path in (cache, folder):
+        path.mkdir(parents=True, exist_ok=True)
+    context.obj = Operator(cache=cache.resolve(), folder=folder.resolve())
 
 
-@main.command()
-@click.option(
-    "--from", "first", type=click.Choice(STEP_NAMES), default=STEP_NAMES[0], help="Resume here."
-)
-@click.option(
-    "--to", "last", type=click.Choice(STEP_NAMES), default=STEP_NAMES[-1], help="Then pause."
-)
+@main.command(epilog=f"\b\n{LISTING}")
+@click.argument("play_name", type=click.Choice([*PLAYS]))
+@click.option("--from", "first", metavar="STEP", help="Resume here.")
+@click.option("--to", "last", metavar="STEP", help="Then pause.")
 @click.pass_context
-def play(context: click.Context, first: str, last: str) -> None:
+def play(context: click.Context, play_name: str, first: str | None, last: str | None) -> None:
     """Play the manual under a load. After a failure or a pause, the machines stay up."""
     operator: Operator = context.obj
+    steps = PLAYS[play_name]
+    names = [*steps]
+    first, last = first or names[0], last or names[-1]
+    if not {first, last} <= {*names}:
+        raise click.UsageError(f"The steps of {play_name} are: {', '.join(names)}.")
     journals = operator.machine.folder / "journals"
-    if first == STEP_NAMES[0]:
+    if first == names[0]:
         context.invoke(down)
         shutil.rmtree(journals, ignore_errors=True)
-        make_image(operator.machine.folder)
+        make_image(operator.machine.cache)
     elif not operator.machine.is_on:
         sys.exit("There is no play to resume.")
     operator.prepare_machine()
     try:
-        for name in STEP_NAMES[STEP_NAMES.index(first) : STEP_NAMES.index(last) + 1]:
-            log(f"======== {name}: {STEPS[name].__doc__}")
+        for name in names[names.index(first) : names.index(last) + 1]:
+            log(f"======== {name}: {steps[name].__doc__}")
             since = time.time()
-            STEPS[name](operator)
+            steps[name](operator)
             operator.check_writes(since)
     finally:
         for host in operator.hosts.values():
             host.save_journal()
         log(f"The servers' journals are in {journals}.")
-    if last == STEP_NAMES[-1]:
+    if last == names[-1]:
         context.invoke(down)
 
 
@@ -86,7 +91,7 @@ def django(context: click.Context) -> None:
 @click.pass_obj
 def image(operator: Operator) -> None:
     """Only fetch the system that all machines start from."""
-    make_image(operator.machine.folder)
+    make_image(operator.machine.cache)
 
 
 @main.command()
@@ -95,7 +100,7 @@ def image(operator: Operator) -> None:
 def up(operator: Operator, hosts: tuple[str, ...]) -> None:
     """Boot the operator's machine and these hosts, or A, B and C. New ones are bare."""
     if not operator.machine.is_on:
-        make_image(operator.machine.folder)
+        make_image(operator.machine.cache)
     operator.prepare_machine()
     operator.boot("".join(hosts) or "ABC")
 

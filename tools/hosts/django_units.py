@@ -65,9 +65,8 @@ def check_units(operator: Operator) -> None:
 
 def _deploy(hosts: list[Machine]) -> None:
     """Start the project on all *hosts*. Only the first keeps its worker, and so gets all tasks."""
-    folder = hosts[0].folder
-    wheels = folder / "django-wheels"
-    shutil.copytree(folder / "wheels", wheels, dirs_exist_ok=True)
+    wheels = hosts[0].folder / "django-wheels"
+    shutil.copytree(hosts[0].cache / "wheels", wheels, dirs_exist_ok=True)
     pip = (sys.executable, "-m", "pip", "-qq")
     download = (*pip, "download", "--python-version=3.11", "--only-binary=:all:", "--dest", wheels)
     # redis-py needs async-timeout only with the hosts' Python, which may be older than ours.

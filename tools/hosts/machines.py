@@ -4,13 +4,15 @@ Debian test machines under systemd-nspawn: an operator's workstation, and the ho
 Each has its own network namespace. They share a bridge, and have no route to anything else.
 """
 
+import fcntl
 import shlex
 import shutil
 import subprocess
 import sys
 import time
 import zlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -50,32 +52,44 @@ def wait_for(what: str, condition: Callable[[], object]) -> None:
         time.sleep(1)
 
 
-def make_image(folder: Path) -> None:
+def make_image(cache: Path) -> None:
     """Make the system that all machines start from, and wheels for its Python, once."""
-    image = folder / "image"
+    image = cache / "image"
     key = image / "root/.ssh/id_ed25519"
-    if not key.exists():
-        shutil.rmtree(image, ignore_errors=True)
-        run("debootstrap", "--variant=minbase", f"--include={PACKAGES}", "bookworm", image)
-        key.parent.mkdir(0o700, exist_ok=True)
-        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
-    shutil.copy(key.with_suffix(".pub"), key.with_name("authorized_keys"))
-    fetch_wheels(folder, CHECKOUT)
+    with _locked(cache):
+        if not key.with_name("authorized_keys").exists():
+            shutil.rmtree(image, ignore_errors=True)
+            run("debootstrap", "--variant=minbase", f"--include={PACKAGES}", "bookworm", image)
+            key.parent.mkdir(0o700, exist_ok=True)
+            run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
+            shutil.copy(key.with_suffix(".pub"), key.with_name("authorized_keys"))
+    fetch_wheels(cache, CHECKOUT)
 
 
-def fetch_wheels(folder: Path, checkout: Path) -> None:
+def fetch_wheels(cache: Path, checkout: Path) -> None:
     """Add the versions that *checkout* pins to the wheels that the operator's machine can reach."""
-    pip = [folder / "pip/bin/pip", "download", "-qq", "--no-deps", "--dest", folder / "wheels"]
-    if not pip[0].exists():
-        run(sys.executable, "-m", "venv", folder / "pip")
-    for name in ("build", "runtime"):
-        run(*pip, "--python-version=3.11", "-r", checkout / f"requirements/{name}.txt")
+    pip = [cache / "pip/bin/pip", "download", "-qq", "--no-deps", "--dest", cache / "wheels"]
+    with _locked(cache):
+        if not pip[0].exists():
+            run(sys.executable, "-m", "venv", cache / "pip")
+        for name in ("build", "runtime"):
+            run(*pip, "--python-version=3.11", "-r", checkout / f"requirements/{name}.txt")
+
+
+@contextmanager
+def _locked(cache: Path) -> Iterator[None]:
+    """Let one play at a time write to the *cache*."""
+    with (cache / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 @dataclass(frozen=True)
 class Machine:
     """The machine *name*, whose files are in *folder*. It outlives this program."""
 
+    cache: Path
+    """Holds the image and the wheels, which the machines of several folders may share."""
     folder: Path
     name: str
 
@@ -107,8 +121,8 @@ class Machine:
     def ssh(self, *options: str) -> list[str]:
         """Return the ssh command that logs in to the machine from its own network namespace."""
         arguments = [*self.network.enter(self.name), "ssh", "-q", "-F", "none", *options]
-        arguments += ["-i", str(self.folder / "image/root/.ssh/id_ed25519")]
-        arguments += ["-o", f"UserKnownHostsFile={self.folder}/image/root/.ssh/known_hosts"]
+        arguments += ["-i", str(self.cache / "image/root/.ssh/id_ed25519")]
+        arguments += ["-o", f"UserKnownHostsFile={self.cache}/image/root/.ssh/known_hosts"]
         return [*arguments, "-o", "StrictHostKeyChecking=accept-new", "root@127.0.0.1"]
 
     def shell(self, line: str) -> subprocess.CompletedProcess[str]:
@@ -133,7 +147,7 @@ class Machine:
         boot += [f"--directory={self.root}", f"--machine={self.unique_name}", "--resolv-conf=off"]
         boot += [f"--network-namespace-path={self.network.path(self.name)}", "--link-journal=no"]
         if self.name == OPERATOR:
-            boot += [f"--bind-ro={self.folder}/wheels:/srv/wheels"]
+            boot += [f"--bind-ro={self.cache}/wheels:/srv/wheels"]
         # Each systemd needs its own control group. Exit code 133 asks for a reboot.
         lines = [f"mkdir -p {cgroup}; echo $$ >{cgroup}/cgroup.procs" for cgroup in self._cgroups()]
         lines += [f"exec {shlex.join(boot)}"]
@@ -180,7 +194,7 @@ class Machine:
 
     def _install(self) -> None:
         self.root.parent.mkdir(exist_ok=True)
-        run("cp", "--archive", "--reflink=auto", self.folder / "image", self.root)
+        run("cp", "--archive", "--reflink=auto", self.cache / "image", self.root)
         host_files = {
             "etc/hostname": f"{self.name}\n",
             "etc/hosts": f"127.0.0.1 localhost {self.name}\n",

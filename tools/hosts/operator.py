@@ -51,9 +51,9 @@ def log(text: str) -> None:
 class Operator:
     """Operates the machines in *folder*. They hold all state, so a run can be resumed."""
 
-    def __init__(self, folder: Path) -> None:
-        self.machine = Machine(folder, OPERATOR)
-        self.hosts = {name: Machine(folder, name) for name in NUMBERS if name != OPERATOR}
+    def __init__(self, *, cache: Path, folder: Path) -> None:
+        self.machine = Machine(cache, folder, OPERATOR)
+        self.hosts = {name: Machine(cache, folder, name) for name in NUMBERS if name != OPERATOR}
         self.home = self.machine.root / "root"
 
     def prepare_machine(self) -> None:

@@ -1,6 +1,8 @@
 """
 An end-to-end test of the operator's manual, as steps that run in order and print their docstrings.
 
+Each step belongs to a play, and each play begins on bare hosts.
+
 The procedures are read from the manual; this file adds faults and checks. A client, the load, keeps
 writing. The hosts A to G are at 10.0.0.1 to 10.0.0.7, and G runs a proxy named "shop". The folder
 ~/main holds the deployment's configuration, which ``multipaxos install`` copies to the hosts.
@@ -55,16 +57,24 @@ AS_APP = "--no-auth-warning --user app --pass $(cat ~/main/clients/app.password)
 WRITE_BY_PROXY = f"{ON_PROXY} redis-cli {AS_APP} SET by-proxy yes"
 VALKEY_CLI = "redis-cli --no-auth-warning --pass $(sed -n 's/^requirepass //p' ~/main/valkey.conf)"
 
-STEPS: dict[str, Callable[[Operator], None]] = {}
+Step = Callable[[Operator], None]
+ON_THIS_RELEASE = ("changes", "restores", "recoveries", "members", "valkey")
+"""The plays that begin with a cluster and a proxy of this checkout."""
+PLAYS: dict[str, dict[str, Step]] = {play: {} for play in (*ON_THIS_RELEASE, "upgrade")}
 
 
-def step(function: Callable[[Operator], None]) -> Callable[[Operator], None]:
-    """Make *function* the next step."""
-    STEPS[function.__name__.replace("_", "-")] = function
-    return function
+def step(*plays: str) -> Callable[[Step], Step]:
+    """Make the decorated function the next step of these *plays*."""
+
+    def add(function: Step) -> Step:
+        for play in plays:
+            PLAYS[play][function.__name__.replace("_", "-")] = function
+        return function
+
+    return add
 
 
-@step
+@step(*ON_THIS_RELEASE)
 def set_up(operator: Operator) -> None:
     """Set up three hosts that reach no package index."""
     operator.boot("ABC")
@@ -78,7 +88,7 @@ def set_up(operator: Operator) -> None:
     operator.start_load()
 
 
-@step
+@step(*ON_THIS_RELEASE)
 def add_proxy(operator: Operator) -> None:
     """Give a bare host a proxy, twice."""
     operator.boot("G")
@@ -87,7 +97,7 @@ def add_proxy(operator: Operator) -> None:
     _write_through_proxy(operator)
 
 
-@step
+@step("changes")
 def reboot(operator: Operator) -> None:
     """Reboot the master, and then cut its power."""
     host = operator.hosts["B"]
@@ -103,7 +113,7 @@ def reboot(operator: Operator) -> None:
     operator.await_serving("ABC")
 
 
-@step
+@step("changes")
 def change_password(operator: Operator) -> None:
     """Change the password that the load and the proxy use. The proxy keeps running."""
     invocation_id = _proxy_invocation_id(operator)
@@ -118,7 +128,7 @@ def change_password(operator: Operator) -> None:
     _write_through_proxy(operator)
 
 
-@step
+@step("changes")
 def add_user(operator: Operator) -> None:
     """Add two users and remove one, who stays removed on a host that is installed anew."""
     operator.run(*(f"cd ~/main; {line}" for line in ADD_USERS[1:]), *INSTALL)
@@ -132,7 +142,7 @@ def add_user(operator: Operator) -> None:
     _log_in(operator, "backup", "~/main/backup.password", works=False)
 
 
-@step
+@step("changes")
 def old_folder(operator: Operator) -> None:
     """Remove a user while a host is down, and then install from a copy that still has that user."""
     _add_temporary_user(operator)
@@ -149,7 +159,7 @@ def old_folder(operator: Operator) -> None:
     operator.run(*INSTALL, expect="C: removes the user leaver")
 
 
-@step
+@step("changes")
 def old_users(operator: Operator) -> None:
     """Cut off a user of the proxy. Then put the old users' file on all hosts, and restart one."""
     _add_temporary_user(operator)
@@ -170,7 +180,7 @@ def old_users(operator: Operator) -> None:
     operator.run(*INSTALL, f"! {STATUS} | grep ignores")
 
 
-@step
+@step("changes")
 def two_installs(operator: Operator) -> None:
     """Install from two copies of the folder at once. One gets all hosts, and the other none."""
     operator.run("rm -rf ~/copy; cp -a ~/main ~/copy")
@@ -186,7 +196,7 @@ def two_installs(operator: Operator) -> None:
     operator.run(f"{INSTALL[0]} --force")
 
 
-@step
+@step("changes")
 def removed_returns(operator: Operator) -> None:
     """Remove a user and a server while that server is down. It boots again."""
     secret = f"written-at-{time.time_ns()}"
@@ -208,7 +218,7 @@ def removed_returns(operator: Operator) -> None:
     operator.run(f"{STATUS} | grep -e refuses -e 'sends messages'", code=1)
 
 
-@step
+@step("changes")
 def renew(operator: Operator) -> None:
     """Renew the certificates."""
     operator.run(*RENEW, expect="C: updated server.crt server.key")
@@ -217,7 +227,7 @@ def renew(operator: Operator) -> None:
         operator.run(f"{query} | openssl x509 | cmp - ~/main/{name}/server.crt")
 
 
-@step
+@step("changes")
 def misconfigure(operator: Operator) -> None:
     """Install a configuration with which no server starts, and take it back."""
     operator.run("""sed -i '1i audit_file = "audit.jsonl"' ~/main/cluster.toml""")
@@ -227,7 +237,7 @@ def misconfigure(operator: Operator) -> None:
     operator.await_serving("ABC")
 
 
-@step
+@step("changes")
 def interrupt(operator: Operator) -> None:
     """Interrupt an installation while it restarts a server, and repeat it."""
     operator.run("echo '# Interrupted.' >>~/main/cluster.toml")
@@ -237,7 +247,7 @@ def interrupt(operator: Operator) -> None:
     operator.run(*INSTALL, expect="C: stops the server")
 
 
-@step
+@step("restores")
 def restore(operator: Operator) -> None:
     """Back up, restore, and change the key. That gives up the writes after the backup."""
     since = time.time()
@@ -249,7 +259,7 @@ def restore(operator: Operator) -> None:
     _write_through_proxy(operator)
 
 
-@step
+@step("restores")
 def mistype_backup(operator: Operator) -> None:
     """Paste the runbook with a wrong name, then type on after a failure. Nothing begins empty."""
     since = time.time()
@@ -282,7 +292,7 @@ def mistype_backup(operator: Operator) -> None:
     _write_through_proxy(operator)
 
 
-@step
+@step("restores")
 def rebuild_all(operator: Operator) -> None:
     """Lose all hosts, rebuild them at their addresses, and restore. Nothing serves before that."""
     since = time.time()
@@ -304,7 +314,7 @@ def rebuild_all(operator: Operator) -> None:
     _write_through_proxy(operator)
 
 
-@step
+@step("restores")
 def drill_behind_firewall(operator: Operator) -> None:
     """Forget --copy on a spare host that cannot reach production. Then the firewall opens."""
     invocation_ids = _invocation_ids(operator)
@@ -332,7 +342,7 @@ def drill_behind_firewall(operator: Operator) -> None:
     operator.destroy("D")
 
 
-@step
+@step("restores")
 def other_state_dir(operator: Operator) -> None:
     """Run a cluster of one with its state in unusual places, and give its server an option."""
     config = "~/other/cluster.toml"
@@ -360,7 +370,7 @@ def other_state_dir(operator: Operator) -> None:
     operator.destroy("D")
 
 
-@step
+@step("restores")
 def drill(operator: Operator) -> None:
     """Restore a copy on a spare host, with the usual mistakes. No real server or client notices."""
     invocation_ids = _invocation_ids(operator)
@@ -391,7 +401,7 @@ def drill(operator: Operator) -> None:
     operator.destroy("D")
 
 
-@step
+@step("recoveries")
 def recover_twice(operator: Operator) -> None:
     """Recover at B, lose it too, and recover at A. Then B returns, and yields."""
     since = time.time() - 1
@@ -414,7 +424,7 @@ def recover_twice(operator: Operator) -> None:
     operator.allow_write_loss(since)
 
 
-@step
+@step("recoveries")
 def lost_hosts_return(operator: Operator) -> None:
     """Give up B and C, recover, and change the key. They return together, and boot once more."""
     since = time.time() - 1
@@ -435,9 +445,10 @@ def lost_hosts_return(operator: Operator) -> None:
     _rejoin(operator, "BC")
 
 
-@step
+@step("recoveries")
 def recover_by_mistake(operator: Operator) -> None:
     """Recover while B and C are only frozen or cut off. The proxy reaches all. Then undo it."""
+    operator.run("rm -rf ~/copy; cp -a ~/main ~/copy")  # Its client will not see the recovery.
     since = time.time() - 1
     first, second, third = (operator.hosts[name] for name in "ABC")
     for signal in ("STOP", "CONT"):
@@ -478,7 +489,7 @@ def recover_by_mistake(operator: Operator) -> None:
     _write_through_proxy(operator)
 
 
-@step
+@step("members")
 def restore_elsewhere(operator: Operator) -> None:
     """Restore on a new host while all old ones are down. They know nothing of it, and return."""
     since = time.time()
@@ -501,7 +512,7 @@ def restore_elsewhere(operator: Operator) -> None:
     operator.allow_write_loss(since)
 
 
-@step
+@step("members")
 def replace(operator: Operator) -> None:
     """Replace a dead host. Until then, no other may restart."""
     operator.destroy("B")
@@ -515,7 +526,7 @@ def replace(operator: Operator) -> None:
     operator.run("grep -F 10.0.0.2 ~/main/{.,clients,A,C,D}/cluster.toml", code=1)
 
 
-@step
+@step("members")
 def grow(operator: Operator) -> None:
     """Grow to five, and then retire one."""
     operator.boot("EF")
@@ -525,7 +536,7 @@ def grow(operator: Operator) -> None:
     operator.await_serving("ADEF")
 
 
-@step
+@step("members")
 def recover(operator: Operator) -> None:
     """Lose all but A, recover, and grow to three. That gives up what A had not yet seen."""
     since = time.time() - 1
@@ -543,15 +554,14 @@ def recover(operator: Operator) -> None:
     operator.await_serving("AEF")
 
 
-@step
+@step("upgrade")
 def last_release(operator: Operator) -> None:
-    """Begin again on bare hosts, with the last release and its own manual."""
-    operator.run("systemctl stop load || :", "rm -rf ~/main ~/old; mkdir ~/old")
-    operator.destroy("ABCDEFG")
+    """Set up the last release, with its own manual. The load and later commands use this one."""
+    operator.run("make wheels", "mkdir ~/old")
     operator.boot("ABCG")
     archive = run("git", "-C", CHECKOUT, "archive", LAST_RELEASE)
     run("tar", "-xC", operator.home / "old", stdin=archive)
-    fetch_wheels(operator.machine.folder, operator.home / "old")
+    fetch_wheels(operator.machine.cache, operator.home / "old")
     (*prepare, install, _), download = manual_commands(SETUP_SECTION, operator.home / "old")
     for line in (*prepare, *download, install):
         operator.run(line if line.startswith("export ") else f"cd ~/old; {line}")
@@ -561,10 +571,10 @@ def last_release(operator: Operator) -> None:
     operator.start_load()
 
 
-@step
+@step("upgrade")
 def upgrade(operator: Operator) -> None:
     """Upgrade under a hold, with a power cut: first the servers, and then the old proxy."""
-    operator.run("make wheels", UPGRADE[0], *DOWNLOAD)
+    operator.run(UPGRADE[0], *DOWNLOAD)
     _install_until_pip_works(operator, "C", operator.hosts["C"].root / "opt/multipaxos")
     operator.power_off("C")
     operator.run("kill -- -$(cat ~/installing) || :")
@@ -579,7 +589,7 @@ def upgrade(operator: Operator) -> None:
     _look_for_secrets(operator)
 
 
-@step
+@step("upgrade")
 def go_back(operator: Operator) -> None:
     """Go back to the last release: first the servers beside the new proxy, and then that."""
     operator.run(GO_BACK[0], f"{INSTALL[0]} A B C")
@@ -587,7 +597,7 @@ def go_back(operator: Operator) -> None:
     operator.run(*GO_BACK, UPGRADE[-1], expect="nothing to finish")
 
 
-@step
+@step("upgrade")
 def finish(operator: Operator) -> None:
     """Upgrade again, beside the old proxy. Both releases have the same state machine."""
     operator.run(UPGRADE[0], f"{INSTALL[0]} A B C")
@@ -598,7 +608,7 @@ def finish(operator: Operator) -> None:
     _write_through_proxy(operator)
 
 
-@step
+@step("valkey")
 def add_valkey(operator: Operator) -> None:
     """Give two servers' hosts a Valkey, and a bare one a forwarder. Cut each primary's power."""
     set_up, import_data, install = ADD_VALKEY
@@ -629,7 +639,7 @@ def add_valkey(operator: Operator) -> None:
     operator.await_output(f"{query} LRANGE cut 0 -1", "A B")
 
 
-@step
+@step("valkey")
 def mistreat_valkey(operator: Operator) -> None:
     """Install a bad setting, and a good one while a keeper is down. Delete its head."""
     query = f"ssh 10.0.0.4 {VALKEY_CLI}"
@@ -649,7 +659,7 @@ def mistreat_valkey(operator: Operator) -> None:
     operator.await_output(f"{query} LRANGE cut 0 -1", "A B")
 
 
-@step
+@step("valkey")
 def drill_with_valkey(operator: Operator) -> None:
     """Give a drill a keeper and a forwarder, and restore it twice. No real host follows it."""
     copy, set_up, *start, restore, install, _ = (
