@@ -1,5 +1,6 @@
 """The runner of the checks gives every part a true result."""
 
+import re
 import shlex
 import signal
 import subprocess
@@ -170,6 +171,16 @@ def test_a_part_that_runs_alone_overlaps_with_no_other(check: Check, tmp_path: P
     assert (tmp_path / "order").read_text().split() == [*"aabbcc"]
 
 
+def test_a_part_that_mostly_waits_starts_beside_two_others(check: Check) -> None:
+    """It also overtakes a third, which has no room yet."""
+    command = "until test -e started; do sleep 0.1; done"
+    busy = [Part(name, command=command, minutes_max=1) for name in "abc"]
+
+    result = check(*busy, Part("waits", command="touch started", mostly_waits=True))
+
+    assert re.findall(r"(\w+) +started", result.output) == ["a", "b", "waits", "c"]
+
+
 def test_a_second_run_goes_on_with_the_parts_that_have_not_passed(
     check: Check, tmp_path: Path
 ) -> None:
@@ -286,6 +297,10 @@ def test_an_unknown_name_is_refused_with_the_list_of_names() -> None:
         (definitions.Tests(("a",), marked=("slow",)), "a/test_x.py::test_slow[1]"),
         (definitions.Tests(("a",), ("a/test_x.py::test_slow",)), "a/test_x.py::test_fast"),
         (definitions.Tests(("a", "ab"), ("a/test_x.py",)), "ab/test_y.py::test_other"),
+        (
+            definitions.Tests(("a/test_x.py", "ab")).leaving_out("a/test_x.py"),
+            "ab/test_y.py::test_other",
+        ),
     ],
 )
 def test_a_selection_means_the_same_to_pytest(

@@ -14,7 +14,13 @@ from tools.checks.results import Outcome, Result, format_table
 from tools.checks.runner import run_parts
 
 LOGS = ROOT / "build" / "checks"
-PARTS_BY_NAME = TIERS | {part.name: [part] for part in chain([QUICK_TESTS], *TIERS.values())}
+GROUPS = {
+    name: [part for part in TIERS["release-check"] if part.name.startswith(f"{name}-")]
+    for name in ("containers", "hosts", "newest", "surroundings")
+}
+PARTS_BY_NAME = (
+    TIERS | GROUPS | {part.name: [part] for part in chain([QUICK_TESTS], *TIERS.values())}
+)
 
 
 @click.command()
@@ -23,7 +29,7 @@ PARTS_BY_NAME = TIERS | {part.name: [part] for part in chain([QUICK_TESTS], *TIE
 )
 def main(names: tuple[str, ...]) -> None:
     """
-    Run these parts, or whole tiers. The exit code is 1 unless all have passed.
+    Run these parts, groups or tiers. The exit code is 1 unless all have passed.
 
     A part of the release check that has passed for the present tree runs only if it is named.
     """

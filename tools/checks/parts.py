@@ -2,6 +2,7 @@
 The parts of all checks, in three tiers.
 
 Each tier has the name of the make target that runs it. CI runs the first two.
+GitHub's workflow imports this file before it has installed anything.
 """
 
 import re
@@ -11,11 +12,14 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from tools.containers.cache import PRODUCT
+
 ROOT = Path(__file__).resolve().parents[2]
 PYTHONS: list[str] = re.findall(
     r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text(encoding="utf-8")
 )
 """The supported versions, oldest first."""
+OLDEST, NEWEST = PYTHONS[0], PYTHONS[-1]
 NEWEST_FOR_CI = "3.15"
 """The newest Python on which nothing in requirements/test.txt takes minutes to compile."""
 
@@ -48,6 +52,12 @@ class Tests:
         left_out = [f"--{'deselect' if '::' in path else 'ignore'}={path}" for path in self.without]
         return shlex.join(["--color=no", *self.options, "-m", markers, *left_out, *self.paths])
 
+    def leaving_out(self, *paths: str) -> "Tests":
+        """Return this selection without *paths*."""
+        # pytest runs a file that is named as an argument, even if it is told to ignore that file.
+        kept = tuple(path for path in self.paths if path not in paths)
+        return replace(self, paths=kept, without=(*self.without, *paths))
+
     def selects(self, node_id: str, markers: Collection[str]) -> bool:
         """Return whether :meth:`arguments` selects the test with this *node_id* and *markers*."""
         return (
@@ -76,6 +86,8 @@ class Part:
     pytest: str = ".venv/bin/pytest"
     runs_alone: bool = False
     """Whether the part needs the whole machine. Otherwise two parts run at a time."""
+    mostly_waits: bool = False
+    """One such part at a time runs beside those two."""
     minutes_max: float = 45
     """After this time, the part counts as hanging."""
     markdown: tuple[str, ...] = ALL_MARKDOWN
@@ -101,23 +113,64 @@ def _in_workers(count: int) -> tuple[str, ...]:
 
 
 def _with_versions(name: str, python: str, versions: str, *tests: Tests) -> Part:
-    """Return a part that repeats *tests* in an environment of its own, in ``build/NAME``."""
+    """
+    Return a part that repeats *tests* in an environment of its own, in ``build/NAME``.
+
+    From Python 3.14 on, the tests use the stand-in for ``immutables``. If they include MAPS, which
+    compares both, that package is compiled after all other tests.
+    """
     needs = f"sh tools/try-versions.sh python{python} {versions} build/{name}"
-    return Part(name, tests, needs=needs, pytest=f"build/{name}/bin/pytest")
-
-
-def _on_python(name: str, python: str, versions: str) -> Part:
-    """
-    Return a part that repeats the unit tests, and the first look at real servers and at Django.
-
-    From Python 3.14 on, those use the stand-in for ``immutables``. Only afterwards is that package
-    compiled, for the tests that compare both.
-    """
-    maps = "tests/chain/test_maps.py"
-    units = replace(UNITS, without=(*UNITS.without, maps))
+    pytest = f"build/{name}/bin/pytest"
+    if not any(selection.selects(MAPS, ()) for selection in tests):
+        return Part(name, tests, needs=needs, pytest=pytest)
+    others = tuple(selection.leaving_out(MAPS) for selection in tests)
     install = f"build/uv/bin/uv pip install --quiet --system-certs --python build/{name} immutables"
-    command = f"{install} && build/{name}/bin/pytest --color=no {maps}"
-    return replace(_with_versions(name, python, versions, units, SMOKE_AND_DJANGO), command=command)
+    command = f"{install} && {pytest} --color=no {MAPS}"
+    return Part(name, others, command, needs=needs, pytest=pytest)
+
+
+def _whole_suite(name: str, python: str, versions: str) -> list[Part]:
+    """Return the parts that repeat WHOLE_SUITE with another Python."""
+    skipped = DJANGO_TASKS if python == OLDEST else ()
+    return [
+        _with_versions(f"{name}-{piece}", python, versions, tests.leaving_out(*skipped))
+        for piece, tests in WHOLE_SUITE.items()
+    ]
+
+
+def _on_hosts(play: str) -> Part:
+    hosts = f"{PYTHON} -m tools.hosts --folder build/hosts/{play}"
+    # A failed play would leave its machines running.
+    command = f"trap '{hosts} down' EXIT && {hosts} play {play}"
+    return Part(f"hosts-{play}", command=command, needs=f"{hosts} image", markdown=MANUAL)
+
+
+def _in_containers(suite: str, *, mostly_waits: bool = False) -> Part:
+    containers = f"{PYTHON} -m tools.containers"
+    # Otherwise a pass for the last commit would count for the working tree.
+    is_committed = (
+        f"! git status --porcelain {shlex.join(PRODUCT)} | grep . "
+        "|| ! echo 'The images are built from HEAD, so commit these changes.'"
+    )
+    return Part(
+        f"containers-{suite}",
+        command=f"{containers} {suite}",
+        needs=f"{{ {is_committed}; }} && {containers} --fetch-only",
+        mostly_waits=mostly_waits,
+        markdown=MANUAL,
+    )
+
+
+def _in_surroundings(name: str, rows: str) -> Part:
+    command = f"{PYTHON} -m tools.surroundings {rows}"
+    needs = f"{NAMESPACES} && make build/uv"
+    return Part(name, command=command, needs=needs, runs_alone=True, markdown=README)
+
+
+def _storm(name: str, arguments: str, needs: str = "true") -> Part:
+    """Return the part for a storm whose servers' ports no other part can take."""
+    command = f"{PYTHON} {arguments}"
+    return Part(name, command=command, needs=needs, mostly_waits=True, markdown=NO_MARKDOWN)
 
 
 def _marked_release(paths: tuple[str, ...]) -> Tests:
@@ -152,14 +205,66 @@ NOT_UNITS = (*SEARCHES, *SIMULATED, *TEACHING, *CAMPAIGNS, *_paths("browser live
 SMOKE = _paths("live/redis/test_redis.py live/redis/test_proxy.py")
 WINDOWS = _paths("live/platforms/test_windows.py")
 STORM_TESTS = _paths("live/storms")
+COURSE_MISTAKES = _paths("attack/test_hints.py attack/test_lockstep.py")
+NOT_LONG_CASES = (*SEARCHES, *COURSE_MISTAKES, *_paths("live"))
+MAPS = "tests/chain/test_maps.py"
+DJANGO_TASKS = _paths("live/django/test_tasks.py")
+"""These need Django 6, which the oldest Python does not get."""
+UWSGI = _paths("""
+    live/joining/test_join_forks.py::test_join_names_the_option_that_uwsgi_needs
+    live/joining/test_join_forks.py::test_writes_and_leader_election_work_under_uwsgi
+    live/joining/test_join_forks.py::test_connect_works_with_the_defaults_of_uwsgi
+    live/recipes/test_web_servers.py::test_no_job_runs_in_the_master_of_uwsgi
+""")
+"""Only .venv has uWSGI, which must be linked against a Python with its library."""
 
 UNITS = Tests(("tests",), NOT_UNITS, unmarked=("slow", "release"), options=_in_workers(2))
 # Live tests often wait, so they get more workers than there are cores.
 LIVE = Tests(_paths("live"), (*SMOKE, *WINDOWS, *STORM_TESTS), options=_in_workers(3))
-DJANGO = Tests(_paths("live/django browser/test_django_admin.py"), options=_in_workers(3))
-DJANGO_WITHOUT_TASKS = replace(DJANGO, without=_paths("live/django/test_tasks.py"))
-"""For the oldest Django, which has no ``django.tasks``."""
-SMOKE_AND_DJANGO = replace(DJANGO, paths=(*SMOKE, *DJANGO.paths))
+DJANGO = Tests(
+    _paths("live/django browser/test_django_admin.py"), unmarked=(), options=_in_workers(3)
+)
+WHOLE_SUITE = {
+    "units": Tests(("tests",), NOT_UNITS),
+    "others": Tests(
+        (*TEACHING, *SEARCHES, *SIMULATED, *CAMPAIGNS, *DEPLOYMENT_FILES, *_paths("browser")),
+        DJANGO.paths,
+    ),
+    "live": Tests(
+        LIVE.paths, (*WINDOWS, *STORM_TESTS, *DJANGO.paths, *UWSGI), options=_in_workers(2)
+    ),
+    "django": DJANGO,
+}
+"""All that CI runs and Django's long cases, in pieces. The oldest and the newest Python run it."""
+PYTHON_DIFFERENCES = Tests(
+    (
+        # The two kinds of maps, and the copy of an enum.
+        MAPS,
+        *_paths("chain/test_effects.py runtime/test_slow_map_warning.py"),
+        *_paths("scripting/test_changed_keys.py"),
+        # Results that all servers must share, despite Unicode tables, errors and recursion limits.
+        *_paths("chain/test_determinism.py chain/test_fresh_stack.py simulation/test_digests.py"),
+        *_paths("commands/test_old_links.py commands/test_python_independence.py"),
+        # Code that reads annotations.
+        *_paths("atomic runtime/test_codec.py runtime/test_conversion.py"),
+        *_paths("trace/test_json_round_trip.py trace/test_schema.py"),
+        # asyncio, threads, forks, and the private hooks for the end of a process.
+        *_paths("client recipes live/embedding live/recipes/test_process_end.py"),
+        *_paths("live/stores/test_forking.py live/stores/test_callers_without_a_loop.py"),
+        *_paths("live/joining/test_join_forks.py"),
+        # Import hooks, and the private state of unittest and multiprocessing.
+        *_paths("patroni live/testing/test_pytest_isolation.py live/django/test_isolation.py"),
+        # The garbage collector, and the defaults of ssl.
+        *_paths("runtime/test_garbage_collection.py runtime/test_reference_cycles.py tls"),
+        # Syntax trees, frames, tracing and audit hooks.
+        *_paths("lab/test_exercises.py practice/test_attempts.py"),
+        *_paths("practice/test_subprocess_check.py"),
+        *SMOKE,
+    ),
+    (*CAMPAIGNS, *UWSGI),
+    options=_in_workers(2),
+)
+"""The tests of what differs between Pythons. Those between the oldest and the newest run them."""
 # The demo takes minutes under Wine, and may need several attempts.
 UNDER_WINE = Tests(WINDOWS, options=("-o", "time_limit=1200", "-o", "faulthandler_timeout=1500"))
 
@@ -194,51 +299,48 @@ TIERS = {
             "newest-python",
             NEWEST_FOR_CI,
             "pinned",
-            replace(SMOKE_AND_DJANGO, paths=(*SMOKE_AND_DJANGO.paths, *QUICK)),
+            Tests((*DJANGO_TASKS, *SMOKE, *QUICK), options=_in_workers(2)),
         ),
         Part("slow", (Tests((*COSTS, *CAMPAIGNS, *DEPLOYMENT_FILES)),)),
         Part("simulated", (Tests(SIMULATED),)),
     ],
     "release-check": [
-        # These storms mostly wait. The parts beside them cannot take their servers' ports.
-        Part("join-storm", command=f"{PYTHON} -m tools.join_storm", needs=NAMESPACES),
-        Part("searches", (_marked_release(SEARCHES),)),
-        Part("lock-storm", command=f"{PYTHON} tools/periods.py"),
-        Part("course-mistakes", (_marked_release(TEACHING),)),
-        Part(
-            "valkey-storm",
-            command=f"{PYTHON} -m tools.valkey_storm",
-            needs=f"hash nft valkey-server && {NAMESPACES}",
-        ),
-        Part("pythons", command="make pythons", needs="make build/uv"),
-        Part("storm", command=f"{PYTHON} -m tools.storm", runs_alone=True),
-        Part("storm-tests", (Tests(STORM_TESTS, options=_in_workers(3)),)),
+        # Django's suite fails under much load, so it gets the quietest neighbours.
+        *map(_in_containers, ("django", "compose", "servers-compose", "servers-kubernetes")),
         *(
-            _on_python(f"python-{version}", version, "pinned")
-            for version in PYTHONS
+            _in_containers(suite, mostly_waits=True)
+            for suite in ("rollouts", "more-rollouts", "voters", "procedures", "faults")
+        ),
+        _storm("join-storm", "-m tools.join_storm", NAMESPACES),
+        _storm("lock-storm", "tools/periods.py"),
+        _storm("valkey-storm", "-m tools.valkey_storm", f"hash nft valkey-server && {NAMESPACES}"),
+        *map(_on_hosts, ("upgrade", "changes", "restores", "recoveries", "members", "valkey")),
+        Part("long-live", (replace(_marked_release(LIVE.paths), options=LIVE.options),)),
+        Part("long-cases", (_marked_release(("tests",)).leaving_out(*NOT_LONG_CASES),)),
+        *_whole_suite("newest", NEWEST, "newest"),
+        # CI runs the whole suite with the Python of .venv.
+        *(_whole_suite(f"python-{OLDEST}", OLDEST, "pinned") if OLDEST != OWN_VERSION else ()),
+        Part("searches", (_marked_release(SEARCHES),), markdown=NO_MARKDOWN),
+        Part("course-mistakes", (_marked_release(COURSE_MISTAKES),), markdown=NO_MARKDOWN),
+        _with_versions("oldest", OLDEST, "oldest", UNITS, Tests(SMOKE)),
+        _with_versions("oldest-django", OLDEST, "oldest-django", DJANGO.leaving_out(*DJANGO_TASKS)),
+        *(
+            _with_versions(f"python-{version}", version, "pinned", PYTHON_DIFFERENCES)
+            for version in PYTHONS[1:-1]
             if version != OWN_VERSION
         ),
-        _on_python("newest", NEWEST_FOR_CI, "newest"),
-        _with_versions("oldest", PYTHONS[0], "oldest", UNITS, Tests(SMOKE)),
-        _with_versions("oldest-django", PYTHONS[0], "oldest-django", DJANGO_WITHOUT_TASKS),
+        Part("storm-tests", (Tests(STORM_TESTS, options=_in_workers(3)),), markdown=NO_MARKDOWN),
+        Part(
+            "pythons",
+            command=f"{PYTHON} -m tools.fuzz.pythons --uv build/uv/bin/uv {OLDEST} {NEWEST}",
+            needs="make build/uv",
+            markdown=README,
+        ),
         Part("wheels", (Tests(_paths("packaging"), DEPLOYMENT_FILES),)),
+        Part("storm", command=f"{PYTHON} -m tools.storm", runs_alone=True, markdown=NO_MARKDOWN),
         Part("windows", (UNDER_WINE,), needs="hash wine && tools/wine.sh install", runs_alone=True),
-        Part("surroundings", command="make surroundings", needs=NAMESPACES, runs_alone=True),
-        Part(
-            "containers",
-            command="make containers",
-            needs=f"{PYTHON} -m tools.containers --fetch-only",
-            runs_alone=True,
-            minutes_max=120,
-        ),
-        Part(
-            "hosts",
-            # A failed play would leave its machines running.
-            command=f"trap '{PYTHON} -m tools.hosts down' EXIT && {PYTHON} -m tools.hosts play",
-            needs=f"{PYTHON} -m tools.hosts image",
-            runs_alone=True,
-            minutes_max=120,
-        ),
+        _in_surroundings("surroundings-limits", "gvisor slow-disks distance half-core memory"),
+        _in_surroundings("surroundings-setups", "plain mtu read-only ipv6 odd-paths oldest"),
     ],
 }
 QUICK_TESTS = Part("quick-tests", (Tests(QUICK),))

@@ -1,4 +1,4 @@
-"""Runs parts two at a time, and stops those that hang."""
+"""Runs two parts at a time, and a third that mostly waits. It also stops those that hang."""
 
 import os
 import shlex
@@ -14,6 +14,7 @@ from tools.checks.parts import ROOT, Part
 from tools.checks.results import NAME_WIDTH, UNAVAILABLE, Outcome, Result, outcome_of
 
 JOBS = 2
+WAITING_JOBS = 1
 POLL_SECONDS = 0.1
 CLEANUP_SECONDS_MAX = 60
 """How long an interrupted part may take to stop its servers."""
@@ -97,10 +98,10 @@ def run_parts(
     jobs: list[Job] = []
     try:
         while jobs or (waiting and not interrupted.is_set()):
-            while waiting and not interrupted.is_set() and _has_room(jobs, waiting[0]):
-                part = waiting.pop(0)
-                print(f"{part.name:<{NAME_WIDTH}}started", flush=True)
-                jobs.append(Job(part, logs / f"{part.name}.log"))
+            while not interrupted.is_set() and (starting := _next_part(waiting, jobs)):
+                waiting.remove(starting)
+                print(f"{starting.name:<{NAME_WIDTH}}started", flush=True)
+                jobs.append(Job(starting, logs / f"{starting.name}.log"))
             time.sleep(POLL_SECONDS)
             for job in jobs.copy():
                 result = job.poll(interrupted, may_skip=job.part in may_skip)
@@ -117,7 +118,18 @@ def run_parts(
     return results
 
 
+def _next_part(waiting: list[Part], jobs: list[Job]) -> Part | None:
+    """Return the first part that has room beside the *jobs*. None overtakes one that runs alone."""
+    for part in waiting:
+        if _has_room(jobs, part):
+            return part
+        if part.runs_alone:
+            break
+    return None
+
+
 def _has_room(jobs: list[Job], part: Part) -> bool:
     if part.runs_alone or any(job.part.runs_alone for job in jobs):
         return not jobs
-    return len(jobs) < JOBS
+    alike = [job for job in jobs if job.part.mostly_waits == part.mostly_waits]
+    return len(alike) < (WAITING_JOBS if part.mostly_waits else JOBS)
