@@ -65,7 +65,7 @@ test-slow: bytecode build/uv  ## run what CI runs after make test
 check: bytecode build/uv  ### run everything that CI runs; PARTS="live browser" selects some
 	@$(CHECKS) $(or $(PARTS),test test-slow)
 
-release-check: bytecode build/uv  ## install what a release is checked with, and run all that CI leaves out, as root; PARTS="windows" selects some
+release-check: bytecode build/uv  ## install what a release is checked with, and run what is due of all that CI leaves out, as root; PARTS="windows" selects some
 	@bash .ci/install release </dev/null || echo "Not everything could be installed, so some parts may not run."
 	@$(CHECKS) $(or $(PARTS),release-check)
 
