@@ -18,7 +18,7 @@ from hypothesis import HealthCheck, settings
 
 from multipaxos.machines.internal_errors import observers
 
-pytest_plugins = ["harness.virtual.cleanup", "tests.time_limit"]
+pytest_plugins = ["harness.virtual.cleanup", "tests.sampling", "tests.time_limit"]
 
 # How busy the machine is must not matter, and everybody who runs a property test tries the same
 # examples. A fixture that all examples of a test share is no accident here.

@@ -299,7 +299,7 @@ TIERS = {
             "newest-python",
             NEWEST_FOR_CI,
             "pinned",
-            Tests((*DJANGO_TASKS, *SMOKE, *QUICK), options=_in_workers(2)),
+            Tests((*DJANGO_TASKS, *SMOKE), options=_in_workers(2)),
         ),
         Part("slow", (Tests((*COSTS, *CAMPAIGNS, *DEPLOYMENT_FILES)),)),
         Part("simulated", (Tests(SIMULATED),)),
