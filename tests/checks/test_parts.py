@@ -5,13 +5,14 @@ import json
 import re
 import subprocess
 import sys
+from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 
 import pytest
 import yaml
 from tools.checks import parts
-from tools.checks.__main__ import GROUPS
+from tools.checks.__main__ import GROUPS, PARTS_BY_NAME
 from tools.checks.parts import ROOT, TIERS, Part
 from tools.containers.suites import SUITES
 from tools.hosts.steps import PLAYS
@@ -48,8 +49,10 @@ def collected(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[str]]:
 
 @pytest.fixture(scope="module")
 def runs(collected: dict[str, list[str]]) -> dict[str, list[str]]:
-    """Return for each test the names of the parts that run it in .venv."""
+    """Return for each test the names of the parts that run it, without the repeats."""
     selections = [(part.name, tests) for part in PARTS_IN_VENV for tests in part.tests]
+    (django,) = PARTS_BY_NAME["newest-django"][0].tests
+    selections.append(("newest-django", replace(django, marked=("release",))))
     return {
         node_id: [name for name, tests in selections if tests.selects(node_id, markers)]
         for node_id, markers in collected.items()

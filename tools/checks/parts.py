@@ -149,7 +149,7 @@ def _in_containers(suite: str, *, mostly_waits: bool = False) -> Part:
     containers = f"{PYTHON} -m tools.containers"
     # Otherwise a pass for the last commit would count for the working tree.
     is_committed = (
-        f"! git status --porcelain {shlex.join(PRODUCT)} | grep . "
+        f"! git status --porcelain --untracked-files {shlex.join(PRODUCT)} | grep . "
         "|| ! echo 'The images are built from HEAD, so commit these changes.'"
     )
     return Part(
@@ -206,7 +206,6 @@ SMOKE = _paths("live/redis/test_redis.py live/redis/test_proxy.py")
 WINDOWS = _paths("live/platforms/test_windows.py")
 STORM_TESTS = _paths("live/storms")
 COURSE_MISTAKES = _paths("attack/test_hints.py attack/test_lockstep.py")
-NOT_LONG_CASES = (*SEARCHES, *COURSE_MISTAKES, *_paths("live"))
 MAPS = "tests/chain/test_maps.py"
 DJANGO_TASKS = _paths("live/django/test_tasks.py")
 """These need Django 6, which the oldest Python does not get."""
@@ -224,12 +223,13 @@ LIVE = Tests(_paths("live"), (*SMOKE, *WINDOWS, *STORM_TESTS), options=_in_worke
 DJANGO = Tests(
     _paths("live/django browser/test_django_admin.py"), unmarked=(), options=_in_workers(3)
 )
+LONG_CASES = _marked_release(("tests",)).leaving_out(*SEARCHES, *COURSE_MISTAKES, *LIVE.paths)
+LONG_LIVE = replace(LIVE, without=(*LIVE.without, *DJANGO.paths), marked=("release",), unmarked=())
+"""Django's long cases run with the oldest and the newest Django instead."""
 WHOLE_SUITE = {
     "units": Tests(("tests",), NOT_UNITS),
-    "others": Tests(
-        (*TEACHING, *SEARCHES, *SIMULATED, *CAMPAIGNS, *DEPLOYMENT_FILES, *_paths("browser")),
-        DJANGO.paths,
-    ),
+    "teaching": Tests((*TEACHING, *SEARCHES, *SIMULATED)),
+    "others": Tests((*_paths("browser"), *CAMPAIGNS, *DEPLOYMENT_FILES), DJANGO.paths),
     "live": Tests(
         LIVE.paths, (*WINDOWS, *STORM_TESTS, *DJANGO.paths, *UWSGI), options=_in_workers(2)
     ),
@@ -315,8 +315,8 @@ TIERS = {
         _storm("lock-storm", "tools/periods.py"),
         _storm("valkey-storm", "-m tools.valkey_storm", f"hash nft valkey-server && {NAMESPACES}"),
         *map(_on_hosts, ("upgrade", "changes", "restores", "recoveries", "members", "valkey")),
-        Part("long-live", (replace(_marked_release(LIVE.paths), options=LIVE.options),)),
-        Part("long-cases", (_marked_release(("tests",)).leaving_out(*NOT_LONG_CASES),)),
+        Part("long-live", (LONG_LIVE,)),
+        Part("long-cases", (LONG_CASES,)),
         *_whole_suite("newest", NEWEST, "newest"),
         # CI runs the whole suite with the Python of .venv.
         *(_whole_suite(f"python-{OLDEST}", OLDEST, "pinned") if OLDEST != OWN_VERSION else ()),
