@@ -157,6 +157,7 @@ def test_a_vote_that_needs_no_message_is_not_missed(tmp_path: Path) -> None:
     assert "a value that no promise reported" in hint
 
 
+@pytest.mark.release
 def test_a_proposer_is_not_blamed_for_a_false_ballot_in_a_promise(tmp_path: Path) -> None:
     """Only a restarted acceptor reports a false ballot, so the highest vote is reported truly."""
     edits = {

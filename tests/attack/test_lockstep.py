@@ -48,6 +48,7 @@ def find_violation(command: tuple[str, ...], milestone: int = 1) -> Violation:
     return violation
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize(
     "name, milestone, runs",
     [

@@ -58,6 +58,7 @@ MISTAKES = {
 }
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MISTAKES)
 def test_a_mistake_in_the_program_is_explained(name: str) -> None:

@@ -122,6 +122,7 @@ def test_the_task_the_wrong_line_and_the_hint_are_in_view_together(laptop: Page)
     assert laptop.find("#spacetime").is_displayed()
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("other_exercise", ["acceptance", "quorum"])
 def test_typing_in_another_tab_keeps_a_solution(laptop: Page, other_exercise: str) -> None:
     solution = (SOLUTIONS / "quorum.py").read_text()

@@ -97,6 +97,7 @@ def test_a_beginner_demo_has_no_violation_without_its_bug(name: str) -> None:
     ]
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_shrunk_run_keeps_three_servers_and_refers_to_the_bugs_command() -> None:
     """Two servers could break the rule, but never choose two values."""
@@ -175,6 +176,7 @@ def test_a_command_that_cannot_find_a_bug_says_so(command: str, tmp_path: Path) 
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_client_port_bug_gets_its_fault_profile_even_with_a_given_seed() -> None:
     """Otherwise the run would pass, as if the bug did no harm."""

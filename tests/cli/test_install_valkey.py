@@ -154,6 +154,7 @@ def test_removing_a_valkey_host_prints_how_to_disable_its_service() -> None:
     )
 
 
+@pytest.mark.sampled(every=6)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["V", "F", "P"])
 @pytest.mark.parametrize(

@@ -172,6 +172,7 @@ def truncate_at_quota(
         yield group
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.slow
 @pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(4))

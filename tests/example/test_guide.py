@@ -251,6 +251,7 @@ def write_copy(folder: Path, paxos_edit: Edit) -> None:
     (folder / "composable_paxos.py").write_text(source.replace(*paxos_edit), "utf-8")
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.parametrize("edit", [IGNORED_PROMISE, NOTHING_IS_LOWER])
 def test_the_check_judges_the_copys_paxos_by_its_own(tmp_path: Path, edit: Edit) -> None:

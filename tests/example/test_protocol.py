@@ -20,6 +20,7 @@ def test_random_runs_violate_no_invariant() -> None:
     assert all(run.cluster.requests.written for run in faulty_runs)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("name", EXPLORATIONS)
 def test_every_order_of_events_is_safe(name: str) -> None:
     result = explore(ExampleModel(load_example(), EXPLORATIONS[name]))

@@ -77,6 +77,7 @@ def test_a_heartbeat_lease_renewal_is_safe_with_a_competing_proposer() -> None:
     assert {call.args[0].uid for call in renewed.call_args_list} == {"A", "B"}
 
 
+@pytest.mark.release
 def test_a_lease_regained_while_a_slow_link_is_applied_is_safe() -> None:
     bounds = ELECTED_BOUNDS | {"slow": 1, "reads": 1, "firings": 1, "proposers": 1}
     case = chain_case(bounds, extra=("heartbeats",), without=OPTIMIZATIONS)

@@ -102,6 +102,7 @@ def false_statements(run: RunJson) -> list[str]:
     return false
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BEGINNER_DEMOS)
 def test_each_scenario_plays_with_a_classic_bug_and_is_explained_truly(

@@ -23,6 +23,7 @@ def with_raw_replies(client: Client) -> Client:
     return client
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", PATTERNS)
 def test_a_value_may_have_16_mib_of_any_bytes(
@@ -72,6 +73,7 @@ def test_a_set_of_few_long_members_can_be_scanned() -> None:
     assert sorted(found) == [*range(200, 216)]
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_command_takes_very_many_arguments(cluster: Cluster, harness: ProxyHarness) -> None:
     client = harness.connect()

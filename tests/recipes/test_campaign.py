@@ -49,6 +49,7 @@ def test_a_waiter_whose_timeout_has_passed_may_be_overtaken() -> None:
     assert run_seed((36, None)).violation is None
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize("name", RECIPE_BUGS)
 def test_the_checker_finds_each_injected_bug(name: str) -> None:
     first_seed = FIRST_SEEDS.get(name, 0)

@@ -417,6 +417,7 @@ def test_a_lock_that_is_lost_during_a_job_suggests_to_thread(simulation, caplog)
     assert re.search(r"'job#running' is lost.*asyncio\.to_thread", caplog.text)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_each_due_time_is_run_or_reported_under_random_faults(simulation, caplog, seed):

@@ -179,6 +179,7 @@ def redis_writers(cluster, entrance, *, seconds, patience_seconds=None):
     return clients
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("entrance", CAPACITIES)
 def test_the_redis_clients_that_still_wait_are_served(entrance):

@@ -132,6 +132,7 @@ def test_patroni_keeps_its_leader_beside_busy_redis_clients(cluster, monkeypatch
             assert dcs.update_leader(view, None)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "has_slow_disks, hop_seconds, cut_seconds",
     [(True, 0.0002, 2), (True, 0.001, 2), (False, 0.005, 0.05)],

@@ -47,6 +47,7 @@ def find_violation(plan: RunPlan) -> tuple[InvariantViolation, float] | None:
     return None
 
 
+@pytest.mark.release
 def test_a_read_that_gets_a_new_timestamp_is_recognized_in_its_link() -> None:
     """In this run, the time of day jumps while an XINFO waits to be proposed."""
     plan = RunPlan(

@@ -207,6 +207,7 @@ def test_a_duel_needs_two_proposers_that_preempt_each_other() -> None:
     assert duel(ProposalID(4, "A"), second, first)
 
 
+@pytest.mark.release
 def test_every_coverage_event_and_rare_state_is_reached() -> None:
     # Only the key-value state machine sends snapshots in chunks, which the rarest states need.
     base_plan = RunPlan(seed=0, state="dictionary", seconds=20)

@@ -133,6 +133,7 @@ def transcripts() -> str:
     return ascii(lines)
 
 
+@pytest.mark.release
 def test_runs_pass_and_are_deterministic_across_processes() -> None:
     """A server generates random ids, keeps connections in a set, and reads the wall clock."""
     program = "from tests.simulation.test_service import transcripts; print(transcripts())"

@@ -250,6 +250,7 @@ def kill_leftover_processes(folder: Path) -> None:
                 os.kill(int(process.name), signal.SIGKILL)
 
 
+@pytest.mark.sampled(every=7)
 @pytest.mark.parametrize(
     "name, context",
     [(name, context) for name, scenario in SCENARIOS.items() for context in scenario.environments],

@@ -164,6 +164,7 @@ def test_a_job_runs_once_per_period_and_its_leftover_processes_are_killed(
     assert wait_for_result(start_lock("period", "echo again", *period_options)) == (0, "", "")
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "host_zone, options, is_reported",
     [

@@ -67,6 +67,7 @@ with raises(ValueError, "a quarter of MULTIPAXOS_CACHE_MIB"):
     assert "the cache has dropped a set: its" in printed
 
 
+@pytest.mark.release
 def test_eviction_spares_small_added_entries_up_to_half_of_the_cache(project):
     project.configure(SMALL_CACHES)
 
@@ -107,6 +108,7 @@ assert size() < 1.1 * 2**20
     assert "evicted even if" not in before
 
 
+@pytest.mark.release
 def test_eviction_spares_locks_where_earlier_rounds_have_left_nothing_else(project):
     project.configure(SMALL_CACHES)
 
@@ -148,6 +150,7 @@ assert cache.get_many("abn") == dict(b=2, n=1)
 """)
 
 
+@pytest.mark.release
 def test_a_set_that_the_quota_refuses_leaves_no_old_value(project):
     project.run_script("""
 cache.set_many({"a": "old", "b": "old", "c": "old"})

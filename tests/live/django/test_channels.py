@@ -31,6 +31,7 @@ def run(project, body):
     return project.run_script(f"{PREAMBLE}{textwrap.indent(body, '    ')}\nasyncio.run(main())")
 
 
+@pytest.mark.release
 def test_the_backlog_of_a_failover_arrives_whole_and_in_order_with_few_writes(project):
     printed = run(project, """
 sender, receiver = ChannelLayer(), ChannelLayer()
@@ -77,6 +78,7 @@ await layer.send(channel, say(2))
 """
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "steps, warning",
     [
@@ -171,6 +173,7 @@ assert await hear(layer, channel, 1) == [1]
 """)  # fmt: skip
 
 
+@pytest.mark.release
 def test_a_worker_outlives_a_broken_connection(project):
     run(project, """
 import redis

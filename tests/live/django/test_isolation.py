@@ -38,6 +38,7 @@ PYTEST = "pytest -W error::pytest.PytestWarning --ds hall.settings test_hall.py"
 MANAGE = "python manage.py test"
 
 
+@pytest.mark.sampled(every=6)
 @pytest.mark.parametrize(
     "command, start_method",
     [
@@ -69,6 +70,7 @@ JOIN_SETTING = "import multipaxos; multipaxos.join()"
 BROKER_SETTING = "CELERY_BROKER_URL = 'redis+socket:///none'"
 
 
+@pytest.mark.release
 def test_settings_that_join_share_the_private_cluster_of_pytest(project):
     project.configure(f"{JOIN_SETTING}.set('early', 'write')")
     project.append("test_hall.py", MORE_TESTS)
@@ -106,6 +108,7 @@ with raises(ImproperlyConfigured, "would reach real data"):
 """)
 
 
+@pytest.mark.release
 def test_pytest_django_is_isolated_even_without_our_plugin(project):
     project.start(f"{PYTEST} -p no:multipaxos -k sold_once", peers=project.peers).finish()
 
@@ -163,6 +166,7 @@ class Frozen(TestCase):
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "command, freeze",
     [

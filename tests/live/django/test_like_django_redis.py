@@ -144,6 +144,7 @@ assert not lock.locked()
     assert "django-lock" not in printed
 
 
+@pytest.mark.release
 def test_a_lock_with_a_timeout_ends_while_one_without_is_renewed(project):
     printed = project.run_script("""
 from redis.exceptions import LockNotOwnedError
@@ -160,6 +161,7 @@ assert timed.locked() and cache.lock("renewed").locked()
     assert "is lost" not in printed
 
 
+@pytest.mark.release
 def test_only_a_lock_with_a_timeout_outlasts_its_process(project):
     project.run_script("cache.lock('hourly', timeout=3600).acquire(); cache.lock('a').acquire()")
 

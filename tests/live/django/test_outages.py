@@ -42,6 +42,7 @@ with outage():
     assert "secret-key" not in printed
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "setting",
     [
@@ -103,6 +104,7 @@ assert client.get("/me").json() == dict(who="Ada")
 """)
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "first_call",
     [

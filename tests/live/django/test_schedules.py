@@ -70,6 +70,7 @@ def as_function(get_response):
 """
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "declaration, problem",
     [
@@ -97,6 +98,7 @@ assert due_ms == {"local": 17.5 * 3600_000, "utc": 2.5 * 3600_000}, due_ms
 """)
 
 
+@pytest.mark.release
 def test_runschedules_closes_connections_and_finishes_its_job_at_sigterm(project):
     project.append("hall/schedules.py", SLOW_JOB)
     project.start("python manage.py migrate").finish()
@@ -111,6 +113,7 @@ def test_runschedules_closes_connections_and_finishes_its_job_at_sigterm(project
     assert "True" not in runner.printed
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "command",
     [
@@ -134,6 +137,7 @@ def test_a_web_worker_that_exits_during_a_job_names_the_job_and_waits(project, c
     web.wait_for("finished 2")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("worker_class", ["sync", "gevent"])
 def test_with_preload_jobs_run_in_gunicorns_workers_also_after_a_reload(project, worker_class):
     project.append("hall/schedules.py", PID_JOB)
@@ -151,6 +155,7 @@ def test_with_preload_jobs_run_in_gunicorns_workers_also_after_a_reload(project,
     assert pids() <= set(re.findall(r"Booting worker with pid: (\d+)", web.printed))
 
 
+@pytest.mark.release
 def test_a_program_that_becomes_gunicorns_master_leaves_the_jobs_to_its_workers(project):
     project.append("hall/schedules.py", PID_JOB)
     project.append("with_gunicorn.py", WITH_GUNICORN)
@@ -179,6 +184,7 @@ def test_a_job_that_only_the_views_import_is_named_by_the_check_and_the_log(proj
     web.wait_for("The job 'misplaced' may never run")
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "module, line",
     [
@@ -202,6 +208,7 @@ django.core.management.call_command("check", fail_level="WARNING")
     assert "may never run" not in web.printed
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "later_middleware", [[], ["hall.shared.as_function", "django.middleware.gzip.GZipMiddleware"]]
 )

@@ -31,6 +31,7 @@ WRONG_SETTINGS = [
 ]
 
 
+@pytest.mark.release
 def test_build_steps_need_no_variables_and_add_no_migration(project):
     project.configure("STATIC_ROOT = 'static'")
     project.append("hall/shared.py", "from multipaxos.recipes import *")
@@ -72,6 +73,7 @@ for use in [*uses, sessions.SessionStore().create, lambda: send_ticket.delay(1, 
 """).finish()
 
 
+@pytest.mark.release
 def test_redis_url_refuses_only_the_databases_of_parts_in_use(project):
     project.configure("del SESSION_ENGINE; MULTIPAXOS_DATABASES = {'cache': 2}")
 
@@ -87,6 +89,7 @@ assert redis_url(store, database=14) and redis_url(store, database=15)
     assert "keeps its cache in database 2" in printed
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "command, database",
     [
@@ -106,6 +109,7 @@ assert store.size() == 1
 """)
 
 
+@pytest.mark.release
 def test_a_project_without_the_admin_works_under_asgi(project):
     project.configure("INSTALLED_APPS.remove('django.contrib.admin')")
     urls = project.machine.folder / "hall/urls.py"
@@ -173,6 +177,7 @@ is_checked.set()
 """).finish()
 
 
+@pytest.mark.release
 def test_a_second_project_on_the_same_port_fails_with_the_port_and_its_directory(project):
     port = project.peers.partition(":")[2]
 
@@ -186,12 +191,14 @@ def test_a_second_project_on_the_same_port_fails_with_the_port_and_its_directory
         assert str(project.machine.folder / ".multipaxos") in output
 
 
+@pytest.mark.release
 def test_a_project_waits_for_the_server_of_a_project_that_has_just_ended(project):
     project.run_script("")
 
     project.start_script("assert cache.add('a', 1)", state_dir="other").finish()
 
 
+@pytest.mark.release
 def test_two_voters_get_a_warning_from_the_check_the_log_and_status(project):
     entries = [f"127.0.0.1:{project.machine.free_port()}" for _ in range(2)]
     a, b = (
@@ -212,6 +219,7 @@ def test_two_voters_get_a_warning_from_the_check_the_log_and_status(project):
         assert " ".join(output.split()).count("add a third replica to MULTIPAXOS_PEERS") == 1
 
 
+@pytest.mark.sampled(every=8)
 @pytest.mark.parametrize("preload", ["", "--preload"])
 @pytest.mark.parametrize("worker_class", ["sync", "gthread", "gevent", "asgi"])
 def test_an_orderly_stop_prints_no_traceback(project, worker_class, preload):

@@ -145,6 +145,7 @@ def project(machine):
     return project
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 def test_running_prefetched_and_delayed_tasks_survive_their_worker(project, number):
     project.set_options(visibility_timeout=1, global_keyprefix="hall:")
@@ -168,6 +169,7 @@ wait_until(lambda: sum(map(broker().llen, broker().keys("hall:unacked_by:*"))) =
     assert sorted(project.runs()) == ["early", "prefetched", "running", "running"]
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("start_method", ["fork", "spawn"])
 def test_a_task_that_kills_its_process_fails_after_three_attempts(project, start_method):
     project.configure(f"CELERY_WORKER_POOL_START_METHOD = {start_method!r}")
@@ -185,6 +187,7 @@ wait_until(is_drained)
     worker.wait_for("raised unexpected: MaxRetriesExceededError")
 
 
+@pytest.mark.release
 def test_a_task_that_kills_its_worker_uses_up_no_attempt_of_a_prefetched_task(project):
     project.set_options(visibility_timeout=0.5)
     project.send("""
@@ -204,6 +207,7 @@ with raises(Exception, "died in all 3 attempts"):
     assert project.runs().count("crash") == 3
 
 
+@pytest.mark.release
 def test_a_task_whose_process_has_died_does_not_wait_behind_its_queue(project):
     project.configure("CELERY_WORKER_LOST_WAIT = 0.1")
     project.send("crash.delay(); late.delay('second'); late.delay('third')")
@@ -214,6 +218,7 @@ def test_a_task_whose_process_has_died_does_not_wait_behind_its_queue(project):
     assert project.runs() == ["crash", "crash", "crash", "second", "third"]
 
 
+@pytest.mark.release
 def test_workers_take_over_and_drain_a_queue_that_has_filled_the_store(project):
     project.set_options(visibility_timeout=2)
     project.configure("CELERY_TASK_IGNORE_RESULT = True")
@@ -237,6 +242,7 @@ with raises(Exception, "quota"):
     assert sorted(project.runs()) == sorted(["first", "first", *(f"task{n}" for n in range(20))])
 
 
+@pytest.mark.release
 def test_an_idle_worker_keeps_its_connection(project):
     # Unlike the other tests' workers, this one mingles, for which kombu sends its own BRPOP.
     project.set_options(health_check_interval=0.5)
@@ -249,6 +255,7 @@ def test_an_idle_worker_keeps_its_connection(project):
     assert "BRPOP got no reply" not in worker.printed
 
 
+@pytest.mark.release
 def test_a_task_in_kombus_own_records_returns_only_after_kombus_timeout(project):
     """Any consumer but a worker keeps such records, and release 0.14.0 may have stored some."""
     project.send("""
@@ -268,6 +275,7 @@ for message, age_seconds in (overdue, 3700), (held, 1800):
     assert project.runs() == ["overdue"]
 
 
+@pytest.mark.release
 def test_a_stop_of_all_servers_uses_up_no_attempt(project):
     """Each stop outlasts the silence after which the second worker would return the task."""
     project.set_options(visibility_timeout=1)
@@ -291,6 +299,7 @@ assert broker().scard(key) == 1
     assert project.runs() == ["running"]
 
 
+@pytest.mark.release
 def test_only_a_death_counts_as_an_attempt_and_only_a_death_repeats_a_task(project):
     worker = project.start_worker()
 
@@ -318,6 +327,7 @@ wait_until(is_drained)
     assert "kombu cannot read" in worker.printed
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "fault", ["os.kill(0, signal.SIGKILL)", "raise redis.ConnectionError('the reply is lost')"]
 )
@@ -335,6 +345,7 @@ def test_a_task_survives_a_fault_right_after_it_has_left_its_queue(project, faul
     assert project.runs()[:2] == ["lost", "lost"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
 def test_a_worker_that_connects_anew_repeats_no_task(project, pool):
     project.append("hall/tasks.py", LOSE_A_REPLY.format("raise redis.ConnectionError('lost')"))
@@ -355,6 +366,7 @@ wait_until(is_drained)
     assert runs == ["last", "prefetched", "running", "unseen"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("pool", ["prefork", "solo", "gevent"])
 def test_a_living_worker_keeps_its_tasks_also_during_a_warm_shutdown(project, pool):
     """The other worker shows that it is judging, by forgetting a list that has no heartbeat."""
@@ -376,6 +388,7 @@ wait_until(lambda: not broker().hexists("unacked_heartbeats", "unacked_by:dead:c
     assert project.runs() == ["long", "last"]
 
 
+@pytest.mark.sampled(every=6)
 @pytest.mark.parametrize(
     "configuration, expected",
     [
@@ -416,6 +429,7 @@ def test_a_projects_own_settings_win(machine, configuration, expected):
     assert f"acks late: {expected}" in worker.printed
 
 
+@pytest.mark.release
 def test_a_task_that_gets_due_in_an_outage_runs_once_under_gevent(project):
     project.append("hall/tasks.py", BREAK_AT_WILL)
     worker = project.start_worker("--pool gevent --loglevel INFO")
@@ -435,6 +449,7 @@ time.sleep(4)
     assert project.runs().count("due") == 1
 
 
+@pytest.mark.release
 def test_a_worker_that_cancels_its_tasks_at_a_broken_connection_goes_on(project):
     project.append("hall/tasks.py", BREAK_AT_WILL)
     project.append("hall/tasks.py", ACK_WHEN_CLOSED)
@@ -450,6 +465,7 @@ def test_a_worker_that_cancels_its_tasks_at_a_broken_connection_goes_on(project)
     project.wait_for_runs("cancelled", times=2)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("pool, error", [("prefork", "MemoryError"), ("gevent", "SystemExit")])
 def test_a_task_whose_exception_celery_cannot_handle_is_not_repeated(project, pool, error):
     project.append("hall/tasks.py", f"@app.task\ndef odd():\n    note('odd')\n    raise {error}")
@@ -460,6 +476,7 @@ def test_a_task_whose_exception_celery_cannot_handle_is_not_repeated(project, po
     project.send("wait_until(is_drained); assert not broker().llen('celery')")
 
 
+@pytest.mark.release
 def test_a_death_is_no_revocation_in_a_process_that_has_survived_one(project):
     project.start_worker()
 

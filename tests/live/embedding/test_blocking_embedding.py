@@ -200,6 +200,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.release
 def test_a_start_waits_for_the_process_that_it_replaces(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -323,6 +324,7 @@ def test_a_callback_that_calls_the_server_is_refused(tmp_path: Path) -> None:
     assert "use watch" in str(errors[0])
 
 
+@pytest.mark.release
 def test_a_script_can_define_a_state_machine_fork_and_resume_its_state(tmp_path: Path) -> None:
     write_config(tmp_path / "cluster.toml", make_config("A"), SHORT_TIMEOUT_SETTINGS)
     (tmp_path / "bank.py").write_text(BANK_PROGRAM)

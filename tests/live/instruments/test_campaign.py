@@ -82,6 +82,7 @@ def test_several_processes_give_the_same_table(table: str) -> None:
     assert without_speed(parallel.stdout) == table
 
 
+@pytest.mark.release
 def test_several_processes_report_the_same_first_violation(violation: str) -> None:
     """The lowest run number wins, even if another run finished earlier."""
     parallel = run_cli(*BUGGY_CAMPAIGN_ARGUMENTS, "--jobs", "3")

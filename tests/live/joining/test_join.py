@@ -69,6 +69,7 @@ def test_documented_programs_print_what_their_last_comment_says(machine, block):
     assert printed.splitlines()[-1] == program.rpartition("# ")[2].strip()
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "options",
     ["", "--preload", "--worker-class=gevent", "--worker-class=gevent --preload"],
@@ -98,6 +99,7 @@ def test_gunicorn_serves_through_recycling_a_reload_and_a_kill(machine: Host, op
     poll_until(lambda: machine.server_pid() is None)
 
 
+@pytest.mark.release
 def test_a_child_that_is_forked_at_once_keeps_the_server_running(machine: Host) -> None:
     """The child must inherit no lock that would keep a new server from starting."""
     program = """
@@ -147,6 +149,7 @@ signal.pause()
         assert "imported: [] ." in process.printed
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_the_processes_of_multiprocessing_share_a_store(machine: Host, method: str) -> None:
     program = """
@@ -169,6 +172,7 @@ if __name__ == "__main__":
     )
 
 
+@pytest.mark.release
 def test_rerunning_a_notebook_cell_keeps_the_data_and_may_change_the_secret(
     machine: Host,
 ) -> None:
@@ -196,6 +200,7 @@ print("count:", asyncio.run(locked()), asyncio.run(locked()))
     assert printed.splitlines() == ["count: 1 2", "count: 3 4", "count: 5 6"]
 
 
+@pytest.mark.release
 def test_closing_the_last_store_ends_the_server(machine: Host) -> None:
     program = """
 with join(timeout_seconds=100) as store:
@@ -275,6 +280,7 @@ until_it_works(lambda: settings.get("colour"))
     assert "is waiting" not in before_the_import_ended
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("secret", ["", SECRET], ids=["own secrets", "the same secret"])
 def test_two_projects_on_one_port_do_not_share_data(machine: Host, secret: str) -> None:
     peers = single_peer_list(machine)
@@ -316,6 +322,7 @@ def test_a_client_needs_the_secret(machine: Host) -> None:
         assert b"TLS only" in plaintext.recv(100)
 
 
+@pytest.mark.release
 def test_a_deployment_replaces_the_server_once_the_old_process_has_gone(machine: Host) -> None:
     """The loop upgrades to a fake release 99.0, and then rolls back."""
     peers = single_peer_list(machine)

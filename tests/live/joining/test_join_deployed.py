@@ -84,6 +84,7 @@ def test_the_ready_command_fails_until_bootstrap_and_while_a_voter_is_down(machi
     )
 
 
+@pytest.mark.release
 def test_only_a_process_that_has_never_reached_its_cluster_is_told_to_wait_longer(machine):
     addresses = [f"127.0.0.1:{machine.free_port()}" for _ in range(2)]
     shared_variables = {"peers": " ".join(addresses), "secret": SECRET}
@@ -164,6 +165,7 @@ except ChildProcessError:
     assert process.finish() == "value\n"
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("is_used", [False, True])
 def test_a_deleted_state_is_saved_again_only_while_a_program_uses_it(machine, is_used):
     """Deleting the directory after the application has stopped must give a fresh start."""
@@ -186,6 +188,7 @@ def test_a_deleted_state_is_saved_again_only_while_a_program_uses_it(machine, is
         machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers).wait_for("count: 1")
 
 
+@pytest.mark.release
 def test_a_replica_with_a_full_or_read_only_disk_continues_as_a_client(machine):
     program = """
 def voter(number):
@@ -241,6 +244,7 @@ print("written:", until_it_works(lambda: store.set("key", "value")))
     assert "written: True" in run_in_linux_namespaces(machine, program, peers="127.0.0.1")
 
 
+@pytest.mark.release
 def test_a_client_fails_over_while_dns_is_down(machine):
     """The client has never connected to the server that it fails over to."""
     # ``stale_get`` reads one server's local state, and reports which server answered.
@@ -264,6 +268,7 @@ print("written:", store.set("key", "value"))
     assert "written: True" in printed
 
 
+@pytest.mark.release
 def test_only_the_first_start_beyond_loopback_needs_a_permission(machine):
     """A restore, a lost volume, a recovery and an added voter all start on empty directories."""
     program = """
@@ -335,6 +340,7 @@ await_counts("b", "added")
     assert "count: 9" in (machine.folder / "added-b").read_text()
 
 
+@pytest.mark.release
 def test_an_ipv6_cluster_forms_despite_127_0_1_1_in_etc_hosts(machine):
     """Replica a can resolve its peer's name only after its own server has started."""
     program = """
@@ -353,6 +359,7 @@ print("formed")
     )
 
 
+@pytest.mark.release
 def test_a_voter_says_that_another_container_runs_its_server(machine):
     program = """
 sh("echo 127.0.0.1 app-0 >hosts; mount --bind hosts /etc/hosts")

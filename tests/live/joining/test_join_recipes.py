@@ -48,6 +48,7 @@ def test_all_is_empty(turn, monkeypatch):
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("setting", ["", "multipaxos_isolate = true"])
 def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine, setting):
     peers = single_peer_list(machine)
@@ -73,6 +74,7 @@ def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine, set
     assert not [*temporary.glob("multipaxos-*")]
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("patch_statement", ["", "from gevent import monkey; monkey.patch_all()"])
 def test_a_first_configuration_read_during_an_outage_uses_preloaded_values(
     machine, patch_statement

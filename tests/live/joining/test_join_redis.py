@@ -47,6 +47,7 @@ def parse_address(url):
     return "127.0.0.1", int(re.search(r":(\d+)/", url)[1])
 
 
+@pytest.mark.release
 def test_the_port_is_open_before_the_cluster_exists(machine):
     *voters, extra = (f"127.0.0.1:{machine.free_port()}" for _ in range(4))
     shared_variables = {"peers": " ".join(voters), "secret": SECRET}
@@ -84,6 +85,7 @@ def test_the_proxy_is_shared_restarted_and_ended(machine):
     poll_until(lambda: not machine.proxy_pids())
 
 
+@pytest.mark.release
 def test_a_proxy_warns_only_if_it_is_terminated_while_in_use(machine):
     """By default, systemd signals all processes of a service at once."""
     program, url = start_with_proxy(machine, peers=single_peer_list(machine))
@@ -137,6 +139,7 @@ def test_the_proxy_requires_a_password_and_refuses_flushall(machine):
             assert password.encode() not in path.read_bytes()
 
 
+@pytest.mark.release
 def test_another_project_on_the_port_is_not_used(machine):
     shared_variables = {"peers": single_peer_list(machine), "secret": SECRET}
     machine.start(
@@ -152,6 +155,7 @@ def test_another_project_on_the_port_is_not_used(machine):
     assert "proxy: is not ready" in second.printed
 
 
+@pytest.mark.release
 def test_no_url_leads_to_another_program_until_it_has_left_the_port(machine):
     program = """
 import socket
@@ -236,6 +240,7 @@ def fill(url):
     poll_until(lambda: redis_command(url, "MSET", *pairs) is True)
 
 
+@pytest.mark.release
 def test_cache_eviction_continues_in_a_forked_worker_after_a_proxy_restart(machine):
     program = machine.start("-c", PROGRAM_PREAMBLE + CACHE_PROGRAM, peers=single_peer_list(machine))
     program.wait_for("forked")
@@ -289,6 +294,7 @@ everything.clear()
     assert redis_command(url, "DBSIZE") == 300
 
 
+@pytest.mark.release
 def test_another_process_evicts_and_logs_the_count_while_the_first_is_frozen(machine):
     peers = single_peer_list(machine)
     first, url = start_with_cache(machine, peers)

@@ -158,6 +158,7 @@ def test_a_key_that_only_resembles_a_staging_key_is_copied(redis: Any, cluster: 
     assert cluster.mget("multipaxos:migrating:mine", "multipaxos:migrating:yours") == [b"1", b"2"]
 
 
+@pytest.mark.release
 def test_a_proxy_serves_as_target_and_as_source(
     redis: Any, cluster: Any, proxy: str, other_redis: Any
 ) -> None:
@@ -274,6 +275,7 @@ def test_keys_over_the_targets_limits_are_reported_and_the_rest_copied(
     assert cluster.keys() == [b"fine"]
 
 
+@pytest.mark.release
 def test_nothing_is_copied_if_the_data_exceeds_the_targets_quota(redis: Any, cluster: Any) -> None:
     fill_with_all_types(redis, 12_000)
     set_quota_command = ["rules", "set", "--via", url_of(cluster), "quota_mib"]

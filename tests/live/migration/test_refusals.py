@@ -37,6 +37,7 @@ def large_value(number: int, size: int = MIB) -> bytes:
     return (b"%d" % number).ljust(size, b"\xff")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["list", "set", "hash", "zset", "stream"])
 def test_collections_of_few_large_elements_survive_a_round_trip(
     kind: str, redis: Any, cluster: Any, other_redis: Any
@@ -75,6 +76,7 @@ def test_an_oversized_scan_reply_is_written_in_several_chunks(redis: Any, other_
     assert other_redis.info("commandstats")["cmdstat_sadd"]["calls"] >= 3
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("hides_settings", [False, True])
 @pytest.mark.parametrize("limit", ["proto-max-bulk-len", "client-query-buffer-limit"])
 def test_a_target_with_lower_limits_gets_all_that_it_can_hold(

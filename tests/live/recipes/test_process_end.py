@@ -174,6 +174,7 @@ Election(lonely, key="election").start(print)
     assert "waits" not in machine.start("-c", preamble + program, str(machine.free_port())).finish()
 
 
+@pytest.mark.sampled(every=5)
 @each_recipe
 @pytest.mark.parametrize(
     "last_statement, status", [("return", 0), ("sys.exit(3)", 3), ("raise OSError", 1)]

@@ -85,6 +85,7 @@ class Site:
         (self._folder / "finish").touch()
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -116,6 +117,7 @@ def test_no_job_runs_in_the_master_of_uwsgi(machine):
     assert set(re.findall(r"runs in (\d+)\.", site.server.printed)) == {pid}
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("script", [WERKZEUG, UVICORN])
 def test_a_program_that_becomes_a_reloader_leaves_the_jobs_to_its_child(machine, script):
     site = Site(machine, script)
@@ -129,6 +131,7 @@ def test_a_program_that_becomes_a_reloader_leaves_the_jobs_to_its_child(machine,
     assert set(re.findall(r"runs in (\d+)\.", later)) == {pid}
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -150,6 +153,7 @@ def test_a_server_that_is_stopped_waits_for_the_running_job(machine, arguments):
     poll_until(lambda: "end of slow" in site.server.printed)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "arguments",
     [

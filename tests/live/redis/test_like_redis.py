@@ -295,6 +295,7 @@ def test_collection_commands_are_read_only_exactly_if_they_are_in_redis(
         assert MACHINE_COMMANDS[name].is_read == (TypedReply(b"+", b"readonly") in info[2]), name
 
 
+@pytest.mark.release
 def test_options_are_accepted_in_every_order_that_redis_accepts(redis: RedisConnection) -> None:
     redis.send([(b"HELLO", b"2")])
     generator = RedisCommandGenerator(Random(1), MACHINE_COMMANDS)
@@ -364,6 +365,7 @@ def outcome_of(reply: Any) -> str:
 ALL_EXECUTION_MODES = REQUEST_PATHS | {"script in RESP3": run_in_resp3_script}
 
 
+@pytest.mark.sampled(every=10)
 @pytest.mark.parametrize("version", [2, 3])
 @pytest.mark.parametrize(
     "mode", ["alone", "transaction", "script", "script in RESP3", "beside a script"]
@@ -506,6 +508,7 @@ def reply_types(reply: Any, depth: int) -> Any:
     return reply.split()[0] if isinstance(reply, str) else type(reply).__name__
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("version", [b"2", b"3"])
 @pytest.mark.parametrize("transaction_end", [None, b"EXEC", b"DISCARD"])
 def test_connection_and_server_commands_have_the_reply_types_of_redis(

@@ -80,6 +80,7 @@ def test_the_default_worker_abandons_the_job_that_it_is_fetching(machine, queue)
     assert queue.intermediate_queue.get_job_ids() == [job.id]
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("options", ["", "--burst", "--max-idle-time 999", "default other"])
 def test_a_stop_during_a_fetch_runs_that_job_and_no_other(machine, queue, options):
     first, second = queue.enqueue(os.getpid), queue.enqueue(os.getpid)
@@ -90,6 +91,7 @@ def test_a_stop_during_a_fetch_runs_that_job_and_no_other(machine, queue, option
     assert queue.job_ids == [second.id]
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("options", ["--burst", "--max-idle-time 1"])
 def test_a_worker_can_still_end_when_the_queue_is_empty(machine, queue, options):
     jobs = [queue.enqueue(os.getpid) for _ in range(2)]
@@ -99,6 +101,7 @@ def test_a_worker_can_still_end_when_the_queue_is_empty(machine, queue, options)
     assert all(job.is_finished for job in jobs)
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("options", ["", "--max-idle-time 999"])
 def test_an_idle_worker_stops(machine, queue, options):
     worker = start_worker(machine, f"--verbose {options}")

@@ -95,6 +95,7 @@ def test_its_programs_run_after_the_steps_of_the_upgrade_notes(guide, released, 
         run_block(block, following, session, machine)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "check",
     [

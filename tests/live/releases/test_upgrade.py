@@ -82,6 +82,7 @@ def run_cli(cluster: LiveCluster, *arguments: str) -> Result:
     return CliRunner().invoke(main, [*arguments, "--config", str(cluster.config_path)])
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_cluster_is_upgraded_and_goes_back_server_by_server_while_clients_write(
     tmp_path: Path, is_killed: bool
@@ -111,6 +112,7 @@ def test_a_cluster_is_upgraded_and_goes_back_server_by_server_while_clients_writ
     assert not any(process.lines_with("older copy") for process in cluster.all_processes)
 
 
+@pytest.mark.release
 def test_a_cluster_of_release_0_9_is_upgraded_together(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -166,6 +168,7 @@ def run_proxy_workload(path: str, rounds: list[int], stop_requested: Event) -> N
             rounds.append(number)
 
 
+@pytest.mark.release
 def test_an_old_proxy_serves_its_clients_throughout_an_upgrade(tmp_path: Path) -> None:
     """Our Redis proxy stays at the last release, while the servers behind it are upgraded."""
     cluster = LiveCluster(tmp_path, master=True)
@@ -233,6 +236,7 @@ def test_a_disk_rollback_loses_no_acknowledged_write(tmp_path: Path) -> None:
         assert wait_until(lambda: cluster.get("B") == cluster.get("C"), seconds=WAIT_SECONDS_MAX)
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("is_a_old", [False, True])
 def test_the_last_copy_of_a_write_is_noticed_beside_release_0_15(
     tmp_path: Path, is_a_old: bool
@@ -280,6 +284,7 @@ main()
 """
 
 
+@pytest.mark.release
 @pytest.mark.skipif(not boot_id(), reason="needs a system that names its boots")
 @pytest.mark.parametrize(
     "releases, is_step_counted",

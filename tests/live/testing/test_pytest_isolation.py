@@ -49,6 +49,7 @@ def test_it():
     assert not run_pytest(tests, config="for connect.toml")
 
 
+@pytest.mark.release
 def test_subprocesses_are_isolated_even_if_the_tests_never_import_the_package(run_pytest):
     tests = """
 import subprocess, sys
@@ -77,6 +78,7 @@ def test_it():
     assert not run_pytest(tests)
 
 
+@pytest.mark.release
 def test_the_first_join_may_happen_in_frozen_time(run_pytest):
     tests = """
 import freezegun
@@ -133,6 +135,7 @@ def test_it(store):
     assert not run_pytest(tests)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "first, second",
     [
@@ -206,6 +209,7 @@ store.set("key", "late")
 """
 
 
+@pytest.mark.release
 def test_a_process_that_outlives_the_tests_cannot_write(machine):
     tests = f"""
 import subprocess, sys
@@ -245,6 +249,7 @@ def start_unittest(machine, *arguments, at_import, **variables):
     return machine.start(*arguments, **variables)
 
 
+@pytest.mark.sampled(every=2)
 @each_time_of_import
 def test_unittest_gets_a_private_cluster_that_is_emptied_for_each_test(machine, at_import):
     assert "Ran 2 tests" in start_unittest(machine, "-m", "unittest", at_import=at_import).finish()
@@ -261,6 +266,7 @@ def test_a_test_file_that_runs_itself_is_refused(machine, at_import):
     assert "AssertionError" not in tests.printed
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("arguments", [["-m", "unittest"], ["test_it.py"]])
 def test_a_variable_lets_unittest_reach_the_real_cluster(machine, arguments):
     tests = start_unittest(machine, *arguments, at_import="import shop", isolated="0")

@@ -132,6 +132,7 @@ def test_planned_stop_answers_every_write_that_it_has_applied(start_keeper: Star
     assert first.count_log_lines("has stopped")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_forwarded", [False, True])
 def test_planned_stop_answers_a_long_script(
     start_keeper: StartKeeper, tmp_path: Path, is_forwarded: bool
@@ -166,6 +167,7 @@ def test_keeper_replaces_a_valkey_that_dies(start_keeper: StartKeeper) -> None:
     assert keeper.count_log_lines("starts a new Valkey from the log")
 
 
+@pytest.mark.release
 def test_death_of_each_server_breaks_no_connection(
     start_keeper: StartKeeper, cluster: LiveCluster
 ) -> None:
@@ -181,6 +183,7 @@ def test_death_of_each_server_breaks_no_connection(
     assert client.client_id() == client_id
 
 
+@pytest.mark.release
 def test_snapshots_keep_the_log_short(start_keeper: StartKeeper, cluster: LiveCluster) -> None:
     keeper = start_keeper()
     large = random.Random(0).randbytes(20 * MIB)
@@ -197,6 +200,7 @@ def test_snapshots_keep_the_log_short(start_keeper: StartKeeper, cluster: LiveCl
     assert start_keeper().client(db=3).mget("small", "large") == [large[11 : 11 + MIB], large]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_filled_by_others", [False, True])
 def test_full_store_can_be_emptied(
     start_keeper: StartKeeper, cluster: LiveCluster, is_filled_by_others: bool
@@ -223,6 +227,7 @@ def test_full_store_can_be_emptied(
     assert keeper.metric("terms_total") == 1
 
 
+@pytest.mark.release
 def test_a_custom_valkey_config_applies_except_for_managed_settings(
     start_keeper: StartKeeper, tmp_path: Path
 ) -> None:
@@ -287,6 +292,7 @@ def test_endless_script_can_be_killed(start_keeper: StartKeeper, tmp_path: Path)
         assert "killed" in str(script.exception())
 
 
+@pytest.mark.release
 def test_notifications_and_tracking_work_after_a_failover(
     start_keeper: StartKeeper, cluster: LiveCluster
 ) -> None:
@@ -314,6 +320,7 @@ def test_notifications_and_tracking_work_after_a_failover(
         lines.close()
 
 
+@pytest.mark.release
 def test_a_half_closed_connection_gets_its_replies(start_keeper: StartKeeper) -> None:
     start_keeper()
 
@@ -324,6 +331,7 @@ def test_a_half_closed_connection_gets_its_replies(start_keeper: StartKeeper) ->
         assert b"".join(iter(lambda: client.recv(100), b"")) == b"+OK\r\n$1\r\nb\r\n"
 
 
+@pytest.mark.release
 def test_clients_wait_while_valkey_accepts_none(start_keeper: StartKeeper, tmp_path: Path) -> None:
     keeper = start_keeper(*valkey_config_option(tmp_path, "tcp-backlog 2\n"))
     keeper.signal_valkey(signal.SIGSTOP)
@@ -339,6 +347,7 @@ def test_clients_wait_while_valkey_accepts_none(start_keeper: StartKeeper, tmp_p
         assert {client.recv(100) for client in clients} == {b"+PONG\r\n"}
 
 
+@pytest.mark.release
 def test_a_client_receives_valkeys_maxclients_error(start_keeper: StartKeeper) -> None:
     """The request may reach the keeper before Valkey's error does, and then cannot be sent."""
     keeper = start_keeper()
@@ -357,6 +366,7 @@ def test_a_client_receives_valkeys_maxclients_error(start_keeper: StartKeeper) -
         }
 
 
+@pytest.mark.release
 @pytest.mark.skipif(not shutil.which("redis-cli"), reason="it needs redis-cli")
 def test_an_exported_rdb_file_imports_only_intact_and_under_a_new_name(
     start_keeper: StartKeeper, tmp_path: Path, valkey_name: str
@@ -381,6 +391,7 @@ def test_an_exported_rdb_file_imports_only_intact_and_under_a_new_name(
     assert keeper.client().get("a") == b"original"
 
 
+@pytest.mark.release
 def test_clients_and_keepers_can_use_tls(
     start_keeper: StartKeeper, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -398,6 +409,7 @@ def test_clients_and_keepers_can_use_tls(
         primary.client().get("a")
 
 
+@pytest.mark.release
 def test_client_is_told_when_there_is_no_primary(start_keeper: StartKeeper) -> None:
     keeper = start_keeper("--forward-only", "--timeout", 0.2, is_ready=False)
     keeper.wait(lambda: keeper.http_get("/readyz") == "there is no primary\n")
@@ -406,6 +418,7 @@ def test_client_is_told_when_there_is_no_primary(start_keeper: StartKeeper) -> N
         keeper.client().get("a")
 
 
+@pytest.mark.release
 def test_bad_start_names_its_cause(
     start_keeper: StartKeeper, tmp_path: Path, cluster: LiveCluster, valkey_name: str
 ) -> None:
@@ -429,6 +442,7 @@ def test_bad_start_names_its_cause(
     assert (code, "has format 2, and this release knows only 1" in output) == (1, True)
 
 
+@pytest.mark.release
 def test_one_of_several_new_keepers_becomes_the_primary(start_keeper: StartKeeper) -> None:
     keepers = [start_keeper(is_ready=False) for _ in range(3)]
 

@@ -73,6 +73,7 @@ def test_data_deleted_from_the_cluster_is_restored_by_the_logged_command(
     assert keeper.client(db=2).get("a") == b"\xff"
 
 
+@pytest.mark.release
 def test_import_after_a_deletion_refuses_a_file_that_may_lack_writes(
     start_keeper: StartKeeper, cluster: LiveCluster, tmp_path: Path
 ) -> None:
@@ -93,6 +94,7 @@ def test_import_after_a_deletion_refuses_a_file_that_may_lack_writes(
     assert keeper.client().strlen("a") == 3 * 2**20
 
 
+@pytest.mark.release
 def test_writing_scripts_are_refused_at_the_quota_until_space_is_freed(
     start_keeper: StartKeeper, cluster: LiveCluster
 ) -> None:
@@ -113,6 +115,7 @@ def test_writing_scripts_are_refused_at_the_quota_until_space_is_freed(
     client.eval(script, 1, "a", 1)
 
 
+@pytest.mark.release
 def test_keeper_that_cannot_reach_the_primary_is_not_ready(start_keeper: StartKeeper) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
@@ -122,6 +125,7 @@ def test_keeper_that_cannot_reach_the_primary_is_not_ready(start_keeper: StartKe
         forwarder.wait(lambda: "cannot reach the primary" in forwarder.http_get("/readyz"))
 
 
+@pytest.mark.release
 def test_repair_lists_what_it_skips(
     start_keeper: StartKeeper, cluster: LiveCluster, valkey_name: str, tmp_path: Path
 ) -> None:
@@ -150,6 +154,7 @@ def test_repair_lists_what_it_skips(
     assert keeper.client(db=1).mget("before", "after") == [b"1", b"500"]
 
 
+@pytest.mark.release
 def test_repair_refuses_too_few_databases_and_inspect_reports_a_missing_chunk(
     start_keeper: StartKeeper, cluster: LiveCluster, valkey_name: str, tmp_path: Path
 ) -> None:
@@ -165,6 +170,7 @@ def test_repair_refuses_too_few_databases_and_inspect_reports_a_missing_chunk(
     assert "snapshot/0 is missing" in run_cli("inspect", tmp_path / "backup")
 
 
+@pytest.mark.release
 def test_operator_sees_a_valkey_and_exports_it_from_a_backup(
     start_keeper: StartKeeper, cluster: LiveCluster, valkey_name: str, tmp_path: Path
 ) -> None:
@@ -197,6 +203,7 @@ def test_operator_sees_a_valkey_and_exports_it_from_a_backup(
     assert start_keeper("--name", "copy").client().get("a") == b"\xff\0"
 
 
+@pytest.mark.release
 def test_import_refuses_append_only_files(start_keeper: StartKeeper, tmp_path: Path) -> None:
     (tmp_path / "old.aof").write_bytes(EMPTY_RDB + encode_resp("SET", "a", 1))
     (tmp_path / "new.aof.1.base.rdb").write_bytes(EMPTY_RDB)
@@ -207,6 +214,7 @@ def test_import_refuses_append_only_files(start_keeper: StartKeeper, tmp_path: P
         assert (code, "redis-cli --rdb" in output) == (1, True)
 
 
+@pytest.mark.release
 def test_random_writes_survive_a_late_replay(
     start_keeper: StartKeeper, cluster: LiveCluster, valkey_name: str
 ) -> None:
@@ -254,6 +262,7 @@ def test_outside_replica_has_an_address_and_is_pinged(start_keeper: StartKeeper)
     assert [replication_info[f"slave{number}"]["ip"] for number in range(2)] == ["127.0.0.1"] * 2
 
 
+@pytest.mark.release
 def test_primary_without_its_socket_hands_over(start_keeper: StartKeeper) -> None:
     """A program that cleans TMPDIR may delete Valkey's Unix socket."""
     primary = start_keeper()
@@ -269,6 +278,7 @@ def test_primary_without_its_socket_hands_over(start_keeper: StartKeeper) -> Non
     standby.wait(lambda: standby.http_get("/readyz") == "its Valkey does not answer\n")
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "line",
     [
@@ -289,6 +299,7 @@ def test_a_config_error_reports_the_line_number_but_no_password(
     assert (code, "valkey.conf, line 4" in output, "hunter2" in output) == (2, True, False), output
 
 
+@pytest.mark.release
 def test_a_redis_that_can_lose_hash_fields_only_exports(
     start_keeper: StartKeeper, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

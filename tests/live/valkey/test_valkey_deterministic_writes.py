@@ -57,6 +57,7 @@ def assert_failover_changes_nothing(primary: KeeperProcess, standby: KeeperProce
     assert not standby.count_log_lines("starts a new Valkey")
 
 
+@pytest.mark.release
 def test_sorted_ties_survive_a_failover(start_keeper: StartKeeper) -> None:
     primary = start_keeper()
     standby = start_keeper()
@@ -113,6 +114,7 @@ def test_hash_commands_work_for_a_user_restricted_to_one_database(start_keeper, 
     keeper.wait(uses_script)
 
 
+@pytest.mark.sampled(every=6)
 @pytest.mark.parametrize(
     "logins, is_limited",
     [
@@ -182,6 +184,7 @@ def test_full_store_still_deletes_fields(start_keeper: StartKeeper, cluster: Liv
     assert client.hdel("hash", "x", "y") == 2
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_expired_hash_fields_do_not_reappear_after_a_failover(
     start_keeper: StartKeeper, tmp_path: Path, protocol: int
