@@ -37,6 +37,8 @@ from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
 PROCESS_RUNS_MAX = 16
 """The number of save counts remembered per peer: one for each of its latest process runs."""
 
+RUN_ID_PREFIX = "v"
+"""Begins each run id, and is no hexadecimal digit. From 0.15.0 on, a peer without it is too old."""
 
 SaveCount: TypeAlias = tuple[str, str, int]
 """How often a server has saved its state: (incarnation id, run id, number of saves)."""

@@ -12,9 +12,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.messages import OLDEST_PEER_RELEASE, Envelope, IAmAt, WhereAreYou
 from multipaxos.configuration.advice import TOO_OLD_RELEASES, UPGRADE_TOGETHER
 from multipaxos.runtime.peers.receiving import DropReason, MessageDroppedError
-
-RUN_ID_PREFIX = "v"
-"""It is no hexadecimal digit. Release 0.15.0 takes a peer without it for old, too."""
+from multipaxos.runtime.rollback_detection import RUN_ID_PREFIX
 
 
 def new_run_id() -> str:

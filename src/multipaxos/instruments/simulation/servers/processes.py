@@ -33,7 +33,7 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.monitoring.observers import Observers, fan_out, find_listeners
 from multipaxos.runtime.ports import DriverHost, Storage, StorageError
-from multipaxos.runtime.rollback_detection import RollbackDetector
+from multipaxos.runtime.rollback_detection import RUN_ID_PREFIX, RollbackDetector
 from multipaxos.speed.pipelining import Pipelining
 
 
@@ -345,7 +345,7 @@ class Processes(ClusterAssembly):
     ) -> RollbackDetector:
         detector = RollbackDetector(
             replica,
-            run_id=f"run-{server.starts}",
+            run_id=f"{RUN_ID_PREFIX}{server.starts}",
             saves=server.disk.file_saves,
             # A starting server normally waits for its peers to confirm that its disk was not
             # rolled back. Skip that wait in a hand-written scenario, where time stands still and
