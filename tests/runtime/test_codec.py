@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
@@ -51,6 +52,7 @@ from multipaxos.chain.messages import (
     snake_name,
 )
 from multipaxos.composition import MESSAGES
+from multipaxos.machines.pipelines import LargeRequest
 from multipaxos.runtime import codec
 from multipaxos.runtime.codec import MalformedDatagramError, conversions
 from multipaxos.runtime.codec.envelopes import Encoder, decode_envelope
@@ -622,6 +624,24 @@ def test_a_link_is_encoded_once_until_a_large_one_displaces_it() -> None:
     codec.encode_link(Updates(updates=(set_update("x" * 9 * 2**20),)))
 
     assert codec.encode_link(short) is not text
+
+
+def test_a_thread_that_has_waited_takes_the_encoding_of_a_large_link_from_the_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    update = replace(set_update("x"), command=LargeRequest(("SET", "key", "x" * 2**20)))
+    link = Updates(updates=(update,))
+    encoded_by_the_other = []
+
+    @contextmanager
+    def wait_for_the_other() -> Iterator[None]:
+        monkeypatch.undo()
+        encoded_by_the_other.append(codec.encode_link(link))
+        yield
+
+    monkeypatch.setattr(conversions, "_large_encoding_lock", wait_for_the_other())
+
+    assert codec.encode_link(link) is encoded_by_the_other[0]
 
 
 def test_a_large_link_is_decoded_once() -> None:
