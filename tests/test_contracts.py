@@ -27,7 +27,8 @@ CONTRACT_CLASSES: dict[str, Any] = {
 }
 # Each row has a contract's id, an importing module, and a module that it must not import.
 FORBIDDEN_IMPORTS = [
-    ("layers", "multipaxos.stores.store", "multipaxos.runtime.ports"),
+    ("layers", "multipaxos.client.wire", "multipaxos.runtime.ports"),
+    ("library-needs-no-server", "multipaxos.stores.store", "multipaxos.runtime.ports"),
     ("layers", "multipaxos.runtime.ports", "multipaxos.client.errors"),
     ("layers", "multipaxos.cli.framework.entry_point", "multipaxos.instruments.example"),
     ("roles", "composable_paxos.paxos", "multipaxos.errors"),
