@@ -58,11 +58,11 @@ for first in stores[:2]:
     os.kill(pid, signal.SIGCONT)
 os.kill(pid, signal.SIGKILL)
 write_until(False, *stores)
-if os.fork() == 0:
+if (child := os.fork()) == 0:
     write_until(True, store)
     print("the child has returned")
     os._exit(0)
-os.wait()
+os.waitpid(child, 0)  # The launch of the new server also leaves a child.
 counts.clear()
 write_until(True, *stores)
 print("the parent has returned")
