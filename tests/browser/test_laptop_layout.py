@@ -34,6 +34,7 @@ def test_the_tabs_of_many_branches_are_in_view(laptop: Page) -> None:
         laptop.click("[data-branch='0']")
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("panel", ["", "why", "run"])
 def test_the_menus_of_five_servers_stay_in_the_window(laptop: Page, panel: str) -> None:
     laptop.open_script("servers A B C D E\npropose A x\npropose E y\n")

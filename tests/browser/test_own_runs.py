@@ -26,6 +26,7 @@ def branch_names(page: Page) -> list[str]:
     return [name.text for name in page.find_all("#branches .one-line")]
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("place", ["end", "middle"])
 def test_each_move_in_free_play_shows_at_once_and_stays(laptop: Page, place: str) -> None:
     open_own_cluster(laptop)

@@ -55,6 +55,7 @@ def test_the_editor_shows_all_instructions_highlighted(page: Page) -> None:
     assert "raise" in keywords
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("height", [624, 768], ids=["window", "full screen"])
 def test_a_small_laptop_shows_the_place_to_type_in_every_exercise(page: Page, height: int) -> None:
     is_in_view = """

@@ -216,6 +216,7 @@ def submit_solution(page: Page, source: str) -> str:
     return str(wait_for_python(page, headline))
 
 
+@pytest.mark.release
 def test_the_exercises_are_checked_in_the_page(page: Page, site_url: str) -> None:
     page.driver.get(f"{site_url}lab.html#panel=practice")
     wait_for_python(page, "return document.querySelector('.practice-code')?.value")

@@ -234,6 +234,7 @@ const show = (name) => document.body.dataset.frame === name || after(() => {
 """
 
 
+@pytest.mark.release
 def test_every_frame_fits_a_phone_and_a_projector(page: Page) -> None:
     """A frame that follows a question is reached by answering, as it then shows the answer too."""
     frames = [

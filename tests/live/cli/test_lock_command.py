@@ -98,6 +98,7 @@ def is_running(pid: str) -> bool:
         return False
 
 
+@pytest.mark.release
 def test_callers_wait_or_try_once_and_are_listed(
     start_lock: StartLockProcess, config_path: Path
 ) -> None:

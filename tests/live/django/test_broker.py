@@ -74,6 +74,7 @@ class Second(First):
 """
 
 
+@pytest.mark.release
 def test_a_chat_and_a_chord_go_on_through_a_killed_master_and_a_full_cache(project):
     project.configure(f"{SETTINGS}\nMULTIPAXOS_CACHE_MIB = 0.1")
     project.append("hall/tasks.py", CHORD_TASKS)
@@ -109,6 +110,7 @@ def test_a_chat_and_a_chord_go_on_through_a_killed_master_and_a_full_cache(proje
     assert all("heard 80" in chat.finish() for chat in chats)
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("option", ["", "--parallel 2"])
 def test_tests_of_channels_and_results_stay_private(project, option):
     project.configure(SETTINGS)
@@ -120,6 +122,7 @@ def test_tests_of_channels_and_results_stay_private(project, option):
     assert not (project.machine.folder / ".multipaxos").exists()
 
 
+@pytest.mark.release
 def test_nothing_joins_before_it_sends(project):
     project.configure(f"{SETTINGS}\nCELERY_TASK_ALWAYS_EAGER = True")
     project.append("hall/tasks.py", CHORD_TASKS)
@@ -141,6 +144,7 @@ assert chord([square.s(1), square.s(3)])(total.s()).get() == 10
     assert "set MULTIPAXOS_PEERS" in project.run_failing("celery --app hall.tasks worker")
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "leftover", ["", "CELERY_BROKER_USE_SSL = {'ssl_cert_reqs': 'none'}; CELERY_BROKER_USER = 'a'"]
 )

@@ -82,6 +82,7 @@ assert b"Joe" in open_database(13, 100).call("LINDEX", b"celery", 0)
 """)
 
 
+@pytest.mark.release
 def test_delay_waits_for_a_pause_that_is_no_outage(project):
     project.run_script(f"""{SENDER}
 signal_server(signal.SIGSTOP)
@@ -125,6 +126,7 @@ def test_a_retry_is_sent_however_long_the_outage_lasts(project):
     assert worker.printed.count("refused:") == 10
 
 
+@pytest.mark.release
 def test_a_result_is_found_although_its_message_was_missed_and_a_large_one_fails(project):
     project.configure(SETTINGS)
     project.append("hall/tasks.py", "@app.task\ndef export():\n    return 'x' * 2**24")
@@ -143,6 +145,7 @@ assert app.AsyncResult("quiet").get(timeout=100) == 7
 """)
 
 
+@pytest.mark.release
 def test_a_large_result_fails_its_chord_and_names_the_limit(project):
     project.configure(SETTINGS)
     project.append("hall/tasks.py", "@app.task\ndef export(size):\n    return 'x' * size")

@@ -106,6 +106,7 @@ with raises(ImproperlyConfigured, "pip install --upgrade channels"):
 """)  # fmt: skip
 
 
+@pytest.mark.release
 def test_channels_redis_and_our_layer_hear_each_other_with_their_config(project):
     # The layer of 0.14.0 was channels-redis's own.
     run(project, """

@@ -142,6 +142,7 @@ def replicas(project):
     return Replicas(project)
 
 
+@pytest.mark.release
 def test_no_kind_of_write_leaves_a_copy_usable(replicas):
     replicas.run("""
 for name, write in WRITES.items():
@@ -149,6 +150,7 @@ for name, write in WRITES.items():
 """)
 
 
+@pytest.mark.release
 def test_without_the_wait_each_kind_of_write_leaves_a_stale_copy(replicas):
     replicas.patch_servers(NO_WAIT)
 
@@ -158,6 +160,7 @@ for write in WRITES.values():
 """)
 
 
+@pytest.mark.release
 def test_a_clear_waits_for_the_copies_although_another_process_has_deleted_all_keys(replicas):
     replicas.run("""
 def clear_second():
@@ -170,6 +173,7 @@ for _ in range(3):
 """)
 
 
+@pytest.mark.release
 def test_no_hit_is_stale_while_each_server_is_killed(replicas):
     replicas.run(f"""{COUNT_AND_CHECK}
 for name in "abc":
@@ -180,6 +184,7 @@ for name in "abc":
 """)
 
 
+@pytest.mark.release
 def test_no_hit_is_stale_if_reads_share_their_links_with_writes(replicas):
     replicas.patch_servers(READS_TAKE_LINKS)
 

@@ -29,6 +29,7 @@ lock_calls = cache.lock(key).acquire, cache.lock(key).locked
 """
 
 
+@pytest.mark.release
 def test_each_call_of_the_cache_raises_in_an_outage_and_names_no_key(project):
     printed = project.run_script(f"""{CALLS}
 outage_module.OUTAGE_SECONDS = 1000

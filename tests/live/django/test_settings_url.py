@@ -36,6 +36,7 @@ print(open_database(1, 100).get("a"))
     assert "through the proxy" in printed
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "command", ["python manage.py test", "python -m pytest -p no:cacheprovider --ds hall.settings"]
 )

@@ -569,6 +569,7 @@ else:
 """
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("loop", ["asyncio", "twisted"])
 def test_a_new_master_is_elected_after_the_time_of_day_was_set_back(
     tmp_path: Path, loop: str

@@ -195,6 +195,7 @@ def dask_address(_dask_is_imported: None) -> Iterator[str]:
             cluster.kill()
 
 
+@pytest.mark.release
 def test_a_dask_cluster_gives_the_same_table(table: str, dask_address: str) -> None:
     on_dask = run_cli(*CAMPAIGN_ARGUMENTS, "--dask", dask_address)
 

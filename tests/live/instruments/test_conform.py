@@ -53,6 +53,7 @@ def write_and_read(client: Client, name: str, count: int) -> None:
         client.get(timeout_seconds=10.0)
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_killed_servers_and_their_clients_keep_every_invariant(
     tmp_path: Path, *, master: bool
@@ -206,6 +207,7 @@ def use_recipes(cluster: LiveCluster) -> None:
             recipe.stop()
 
 
+@pytest.mark.release
 def test_ordinary_use_raises_no_false_alarm(tmp_path: Path) -> None:
     cluster = TracedCluster(tmp_path, master=True)
     with ExitStack() as stack:

@@ -31,6 +31,7 @@ def start_voter(machine: Host) -> dict[str, str]:
     return shared_variables | {"me": "job", "state_dir": "job"}
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("config", ["", "job/cluster.toml"])
 def test_the_commands_find_the_cluster_and_leave_no_files(machine, config):
     """Generated files would be out of date after a change of the secret or the peer list."""
@@ -86,6 +87,7 @@ def test_a_backup_is_restored_where_no_program_has_run(machine):
     machine.start("-c", COUNT_STARTS_PROGRAM, **new_variables).wait_for("count: 2")
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("shares_port", [True, False])
 def test_commands_point_out_the_cluster_that_runs_in_their_folder(
     machine, monkeypatch, shares_port

@@ -138,6 +138,7 @@ def check_django_project(machine, *, uses_celery):
     check_scheduled_job_survives_worker_kill(project, web)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "command, module",
     [
@@ -248,6 +249,7 @@ class Deployment:
         self.wait_until_written()
 
 
+@pytest.mark.release
 def test_one_voter_grows_to_three_and_five_and_shrinks_to_one(machine: Host) -> None:
     deployment = Deployment(machine, voters=1)
 
@@ -282,6 +284,7 @@ def test_one_voter_grows_to_three_and_five_and_shrinks_to_one(machine: Host) -> 
     deployment.run_guide_section("Change the release")
 
 
+@pytest.mark.release
 def test_a_backup_is_restored_onto_empty_volumes(machine: Host) -> None:
     """Replica app-3 is only a client. It keeps running, and must follow the restored cluster."""
     deployment = Deployment(machine, voters=3)
@@ -301,6 +304,7 @@ def test_a_backup_is_restored_onto_empty_volumes(machine: Host) -> None:
     poll_until((machine.folder / "app-3/cluster.chains").exists)
 
 
+@pytest.mark.release
 def test_three_voters_return_after_two_volumes_are_lost(machine: Host) -> None:
     deployment = Deployment(machine, voters=3)
     deployment.wait_until_serving(3)

@@ -159,6 +159,7 @@ def swap_a_and_b(line: str) -> str:
     return re.sub(r"\b[AB]\b", lambda match: "AB".replace(match[0], ""), line)
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "session", blocks("console") + blocks("console", guide=STORE_GUIDE), ids=lambda _: "session"
 )

@@ -33,6 +33,7 @@ def valkey(cluster: Any) -> Iterator[Any]:
         keeper.close()
 
 
+@pytest.mark.sampled(every=6)
 @pytest.mark.parametrize("database", [0, 1])
 @pytest.mark.parametrize("written_key", [None, "orders", "new"])
 def test_only_a_programs_write_fails_a_copy_into_the_clusters_own_valkey(

@@ -216,6 +216,7 @@ def run_after_first_comparison(
     monkeypatch.setattr(Migration, "_compare", wrapper)
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("source_fixture", ["redis", "cluster", "proxy"])
 @pytest.mark.parametrize("options, exit_code", [((), 1), (("--allow-writes",), 0)])
 def test_a_write_to_a_compared_key_fails_the_copy_unless_it_is_allowed(

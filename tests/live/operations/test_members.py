@@ -81,6 +81,7 @@ def assert_unsafe_recoveries_are_refused(cluster: ResizableCluster) -> None:
     assert (code, "the chain of A was given up" in output) == (1, True)
 
 
+@pytest.mark.release
 def test_recovery_continues_from_one_survivor(
     cluster: ResizableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -79,6 +79,7 @@ def deployment(machine: Host) -> Deployment:
     return Deployment(machine)
 
 
+@pytest.mark.release
 def test_backups_outlive_the_loss_of_all_volumes_and_rotate_after_a_restore(deployment):
     deployment.stop()
     deployment.start("empty")

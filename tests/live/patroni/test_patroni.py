@@ -39,6 +39,7 @@ failover.main()
 """Runs ``make failover``, but expires the leader key sooner than Patroni's minimum TTL of 20 s."""
 
 
+@pytest.mark.release
 def test_postgresql_fails_over_and_loses_no_committed_row() -> None:
     # Make the subprocess pick its ports from the same range as this test process.
     program = (

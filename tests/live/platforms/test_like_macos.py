@@ -99,6 +99,7 @@ def test_an_error_of_one_socket_halts_nothing(role, tmp_path):
         assert send_request_to(addresses[0], b"SET k v\r\n") == b"+OK\r\n"
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("has_poll", [True, False])
 def test_each_of_more_than_1024_clients_gets_an_answer(role, tmp_path, has_poll):
     """Without poll, Python cannot serve that many sockets, so the excess clients get an error."""

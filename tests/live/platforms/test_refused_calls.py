@@ -108,6 +108,7 @@ for name in "self/statm", "self/cgroup", "self/fd", "sys/kernel/random/boot_id":
 """
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "surroundings",
     [
@@ -119,6 +120,7 @@ def test_a_cluster_serves_without_the_optional_calls(machine, surroundings):
     run_in_linux_namespaces(machine, REFUSE + surroundings + USE_A_CLUSTER)
 
 
+@pytest.mark.release
 def test_a_cluster_serves_under_gvisor(machine):
     gvisor = ["runsc", "--network=none", "--ignore-cgroups", "do", "--cwd=/"]
     if not shutil.which("runsc") or subprocess.call([*gvisor, "true"]):

@@ -266,6 +266,7 @@ print("left:", len(same_jobs))
     assert process.finish().endswith("left: 0\n")
 
 
+@pytest.mark.release
 def test_a_loop_may_end_at_any_step_of_a_busy_worker(machine):
     program = """
 async def main(steps):

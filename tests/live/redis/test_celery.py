@@ -37,6 +37,7 @@ failover.fail_over(pathlib.Path({directory!r}), tasks=45, workers=1, has_proxy={
 PREFIX = "shop/"
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("has_proxy", [True, False], ids=["proxy", "adapter"])
 def test_no_task_is_lost_when_the_master_is_killed(tmp_path: Path, has_proxy: bool) -> None:
     """The program does what ``make celery`` does, with fewer tasks."""

@@ -34,6 +34,7 @@ def redis_client(cluster: LiveCluster, uid: str) -> redis.Redis:
     return redis.Redis(port=port, socket_timeout=WAIT_SECONDS_MAX, retry=Retry(NoBackoff(), 0))
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "script, cause",
     [

@@ -103,6 +103,7 @@ def trigger_bugs(client: redis.Redis) -> None:
             client.execute_command(*command.split())  # type: ignore[no-untyped-call]
 
 
+@pytest.mark.release
 def test_servers_and_a_proxy_log_internal_errors_and_keep_serving(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:
@@ -142,6 +143,7 @@ def test_servers_and_a_proxy_log_internal_errors_and_keep_serving(
         )
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("hangs", [False, True])
 @pytest.mark.parametrize("role", ["server", "proxy"])
 def test_a_fatal_error_exits_the_process_even_if_a_thread_hangs(
@@ -176,6 +178,7 @@ def test_a_server_without_lua_says_so_and_refuses_scripts(
         assert client.set("still", "serving")
 
 
+@pytest.mark.release
 def test_an_upgrade_recovers_a_cluster_that_crashed_applying_a_command(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:

@@ -77,6 +77,7 @@ def test_server_that_missed_large_values_catches_up(tmp_path: Path, *, keeps_sta
         assert cluster.get("C") == mebibyte_value("z")
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_a_configured_limit_allows_a_value_of_many_megabytes(
     tmp_path: Path, *, master: bool

@@ -59,6 +59,7 @@ def _cluster(tmp_path: Path) -> Iterator[HighLatencyCluster]:
     cluster.close()
 
 
+@pytest.mark.release
 def test_crashes_pauses_and_partitions_with_links_in_flight_lose_no_write(
     cluster: HighLatencyCluster,
 ) -> None:

@@ -150,6 +150,7 @@ def catch_up_message(size: int) -> Envelope:
     return with_value("x" * (size - len(encode_envelope(with_value("")))))
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("size", [DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_MAX + 1, MESSAGE_BYTES_MAX])
 def test_a_message_of_any_size_arrives_whole(either_pair: MessengerPair, size: int) -> None:
     envelope = catch_up_message(size)

@@ -151,6 +151,7 @@ def book(port: int, seat: str, who: str, price: str) -> object:
         return json.load(connection.getresponse())
 
 
+@pytest.mark.release
 def test_a_web_service_survives_a_crash_of_its_leader(
     programs: EmbeddingProcesses,
 ) -> None:
@@ -175,6 +176,7 @@ def test_an_application_is_tested_with_the_pytest_fixture(programs: EmbeddingPro
     assert programs.running["A"].wait() == 0, programs.printed("A")
 
 
+@pytest.mark.release
 def test_mypy_checks_values_arguments_and_results(programs: EmbeddingProcesses) -> None:
     """In strict mode, each of the program's ignored errors must really occur."""
     programs.start("A", "-m", "mypy", "--strict", "-c", TYPE_CHECKED_PROGRAM)
@@ -182,6 +184,7 @@ def test_mypy_checks_values_arguments_and_results(programs: EmbeddingProcesses) 
     assert programs.running["A"].wait() == 0, programs.printed("A")
 
 
+@pytest.mark.release
 def test_transfers_stay_atomic_while_each_process_is_killed(programs: EmbeddingProcesses) -> None:
     def wait_for_transfers() -> None:
         for uid in programs.running:

@@ -274,6 +274,7 @@ def test_commands_that_would_break_replication_are_refused(start_keeper: StartKe
     assert keeper.metric("terms_total") == 1
 
 
+@pytest.mark.release
 def test_endless_script_can_be_killed(start_keeper: StartKeeper, tmp_path: Path) -> None:
     keeper = start_keeper(
         *valkey_config_option(tmp_path, "busy-reply-threshold 50\nrequirepass secret\n")

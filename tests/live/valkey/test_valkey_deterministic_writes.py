@@ -77,6 +77,7 @@ def test_sorted_ties_survive_a_failover(start_keeper: StartKeeper) -> None:
     assert_failover_changes_nothing(primary, standby)
 
 
+@pytest.mark.release
 def test_command_rewriting_respects_acl_permissions(
     start_keeper: StartKeeper, tmp_path: Path
 ) -> None:

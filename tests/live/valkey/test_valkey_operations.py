@@ -91,6 +91,7 @@ def deployment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Depl
         yield Deployment(stack)
 
 
+@pytest.mark.release
 def test_restoring_a_backup_rolls_back_running_valkeys(deployment: Deployment) -> None:
     primary = deployment.start_keeper()
     deployment.execute(primary, "SET", "a", "saved")
@@ -109,6 +110,7 @@ def test_restoring_a_backup_rolls_back_running_valkeys(deployment: Deployment) -
     ] * 2
 
 
+@pytest.mark.release
 def test_a_wrong_password_or_missing_permission_fails_the_start(deployment: Deployment) -> None:
     Path("wrong").touch(mode=0o600)
     Path("wrong").write_text("wrong")
