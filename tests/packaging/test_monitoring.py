@@ -169,7 +169,7 @@ def test_the_status_command_has_the_same_alarms_and_thresholds() -> None:
     rules = {alarm["alert"]: alarm["expr"] for alarm in alarms()}
     source = "".join(
         (ROOT / f"src/multipaxos/{name}/alarms.py").read_text("utf-8")
-        for name in ("runtime/node", "health")
+        for name in ("runtime/node/health", "health")
     )
 
     server_alarms = {
