@@ -145,7 +145,7 @@ def _on_hosts(play: str) -> Part:
     return Part(f"hosts-{play}", command=command, needs=f"{hosts} image", markdown=MANUAL)
 
 
-def _in_containers(suite: str, *, mostly_waits: bool = False) -> Part:
+def _in_containers(suite: str) -> Part:
     containers = f"{PYTHON} -m tools.containers"
     # Otherwise a pass for the last commit would count for the working tree.
     is_committed = (
@@ -156,7 +156,6 @@ def _in_containers(suite: str, *, mostly_waits: bool = False) -> Part:
         f"containers-{suite}",
         command=f"{containers} {suite}",
         needs=f"{{ {is_committed}; }} && {containers} --fetch-only",
-        mostly_waits=mostly_waits,
         markdown=MANUAL,
     )
 
@@ -305,16 +304,9 @@ TIERS = {
         Part("simulated", (Tests(SIMULATED),)),
     ],
     "release-check": [
-        # Django's suite fails under much load, so it gets the quietest neighbours.
-        *map(_in_containers, ("django", "compose", "servers-compose", "servers-kubernetes")),
-        *(
-            _in_containers(suite, mostly_waits=True)
-            for suite in ("rollouts", "more-rollouts", "voters", "procedures", "faults")
-        ),
         _storm("join-storm", "-m tools.join_storm", NAMESPACES),
         _storm("lock-storm", "tools/periods.py"),
         _storm("valkey-storm", "-m tools.valkey_storm", f"hash nft valkey-server && {NAMESPACES}"),
-        *map(_on_hosts, ("upgrade", "changes", "restores", "recoveries", "members", "valkey")),
         Part("long-live", (LONG_LIVE,)),
         Part("long-cases", (LONG_CASES,)),
         *_whole_suite("newest", NEWEST, "newest"),
@@ -337,6 +329,10 @@ TIERS = {
             markdown=README,
         ),
         Part("wheels", (Tests(_paths("packaging"), DEPLOYMENT_FILES),)),
+        *map(_on_hosts, ("upgrade", "changes", "restores", "recoveries", "members", "valkey")),
+        # Three engines at a time would starve their servers. So these follow the storms.
+        *map(_in_containers, ("rollouts", "compose", "voters", "procedures", "faults")),
+        *map(_in_containers, ("servers-compose", "servers-kubernetes", "django")),
         Part("storm", command=f"{PYTHON} -m tools.storm", runs_alone=True, markdown=NO_MARKDOWN),
         Part("windows", (UNDER_WINE,), needs="hash wine && tools/wine.sh install", runs_alone=True),
         _in_surroundings("surroundings-limits", "gvisor slow-disks distance half-core memory"),

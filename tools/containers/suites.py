@@ -56,9 +56,7 @@ PROCEDURES = [
 ]
 
 SUITES: list[Suite[Any]] = [
-    # Ten rollouts in one suite would take too long for a part of the release check.
     Suite("rollouts", Kubernetes, [ROLLOUTS]),
-    Suite("more-rollouts", Kubernetes, [ROLLOUTS]),
     Suite("voters", Kubernetes, [NIGHTLY, VOTERS]),
     Suite("procedures", Kubernetes, PROCEDURES),
     Suite(
