@@ -39,6 +39,11 @@ def test_the_guarantees_hold_across_restores_and_recoveries(seed: int) -> None:
     assert report.counters["restores"] + report.counters["recoveries"] > 0
 
 
+@pytest.mark.parametrize("seed", [2, 4], ids=["a queue", "transfers"])
+def test_the_guarantees_of_atomic_functions_hold(seed: int) -> None:
+    assert run_seed((seed, None)).violation is None
+
+
 def test_the_store_has_free_space_again_before_fairness_is_checked() -> None:
     """With this seed, a write that fills the store is still in flight when the faults end."""
     assert run_seed((46291, None)).violation is None

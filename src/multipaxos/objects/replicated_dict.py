@@ -17,7 +17,7 @@ from datetime import timedelta
 from functools import partial
 from itertools import islice
 from random import Random
-from typing import Any, Generic, cast, overload
+from typing import Any, Generic, overload
 
 from typing_extensions import TypeVar, override
 
@@ -120,8 +120,6 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
             )
         self.store: Any = store
         """The store that the program has given, with all its methods."""
-        self._store = cast("BlockingStoreProtocol", store)
-        """The blocking methods are called only after ``_current_attempt`` has allowed that."""
         self._is_async = is_async_store(store)
         self.prefix = prefix
         self._codec = Codec() if type is None else TypedCodec(type)
@@ -384,6 +382,11 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     # A template calls the method that a missing key names, as in {{ labels.clear }}.
     clear.alters_data = popitem.alters_data = True  # type: ignore[attr-defined]
+
+    @property
+    def _store(self) -> BlockingStoreProtocol:
+        """:attr:`store`. Call its blocking methods only if ``_current_attempt`` has not raised."""
+        return self.store  # type: ignore[no-any-return]
 
     def _overwrite(self, items: dict[str, V], ttl_ms: str | None) -> Any:
         """Write *items* outside an atomic function. With an asyncio store, await the result."""

@@ -113,8 +113,7 @@ class Recipe:
         if self.session is not None and explicit_options:
             raise TypeError(f"{min(explicit_options)} belongs to the session: pass it there")
         self.runner: Any = store.runner if isinstance(store, Recipe) else _get_runner(store)
-        self._store: RecipeStore = self.runner.store
-        self.store: Any = self._store
+        self.store: Any = self.runner.store
         """The store that the program has given, with all its methods."""
         self._check_kind_of_store()
         if on_doubt is not None:
@@ -132,6 +131,11 @@ class Recipe:
         if self.shares_leases and not (self.session or on_doubt or clock):
             sharing_key = (name, lease_seconds, clock_rate_error)
             self.leases = self.runner.shared_object(sharing_key, lambda: self.leases)
+
+    @property
+    def _store(self) -> RecipeStore:
+        """:attr:`store`, as far as recipes may use it."""
+        return self.store  # type: ignore[no-any-return]
 
     def _check_kind_of_store(self) -> None:
         if self.runner.is_async == self.is_async:
