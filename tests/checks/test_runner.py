@@ -1,5 +1,6 @@
 """The runner of the checks gives every part a true result."""
 
+import fcntl
 import re
 import shlex
 import signal
@@ -235,8 +236,43 @@ def test_a_part_stays_due_if_a_file_changes_while_it_runs(check: Check, change: 
     """A file with a new time and its old content may have had another content in between."""
     result = check(Part("edited", command=f"{change} checkout/code.py"))
 
-    note = "passed, but a file has changed during the run"
+    note = "passed, but code.py has changed"
     assert (result.exit_code, table(result)) == (1, {"edited": ("due", note)})
+
+
+def test_a_change_voids_the_earlier_parts_but_not_the_later_ones(check: Check) -> None:
+    editing = Part("editing", command="echo second >checkout/code.py", runs_alone=True)
+
+    result = check(Part("earlier"), editing, Part("later"))
+
+    assert outcomes(result) == ["due", "due", "passed"]
+
+
+def test_a_part_that_has_not_started_keeps_its_pass_for_another_tree(
+    check: Check, checkout: Path
+) -> None:
+    command = "test ! -e checkout/notes.txt || { kill $PPID; sleep 600; }"
+    parts = [Part("stopped", command=command, runs_alone=True), PASSES]
+    check(*parts)
+    (checkout / "notes.txt").touch()
+    check(*parts)
+
+    (checkout / "notes.txt").unlink()
+
+    assert outcomes(check(*parts)) == ["passed", "passed before"]
+
+
+def test_a_second_run_in_one_checkout_is_refused(check: Check, tmp_path: Path) -> None:
+    with (tmp_path / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+
+        assert "Another release check is running" in check(PASSES).output
+
+
+def test_a_copy_without_git_is_refused(check: Check, checkout: Path) -> None:
+    (checkout / ".git").rename(checkout / "moved")
+
+    assert "clone it with git" in check(PASSES).output
 
 
 def test_a_pass_with_other_options_of_pytest_does_not_count(

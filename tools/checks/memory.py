@@ -5,6 +5,8 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -24,49 +26,49 @@ class File:
 
 
 class Memory:
-    """
-    Keeps a file in *folder* for each part that has passed.
-
-    A pass holds for the checkout at *root* as it is when this object is made.
-    """
+    """Keeps a file in *folder* for each part that has passed in the checkout at *root*."""
 
     def __init__(self, root: Path, folder: Path) -> None:
         self._root = root
         self._folder = folder
-        self._tree = _read_tree(root)
+        self._files_at_start: dict[Part, list[File]] = {}
 
-    def recall(self, part: Part) -> Result | None:
-        """Return the result with which *part* has passed for this tree, or None if it is due."""
-        try:
-            stored = json.loads(self._path(part).read_bytes())
-        except (FileNotFoundError, ValueError):
-            return None
-        if stored["fingerprint"] != self._fingerprint(part):
-            return None
-        return Result(part.name, Outcome.PASSED_BEFORE, stored["seconds"], stored["note"])
+    def recall(self, parts: Iterable[Part]) -> dict[Part, Result]:
+        """Return the results of those *parts* that have passed for the present tree."""
+        tree = _read_tree(self._root)
+        results = {}
+        for part in parts:
+            with suppress(FileNotFoundError, ValueError):  # A record may be cut off.
+                fingerprint, seconds, note = json.loads(self._path(part).read_bytes())
+                if fingerprint == _fingerprint(_files_of(part, tree)):
+                    results[part] = Result(part.name, Outcome.PASSED_BEFORE, seconds, note)
+        return results
 
-    def forget(self, part: Part) -> None:
-        """Make *part* due. Call this before it starts, because the run may be killed."""
+    def note_start(self, part: Part) -> None:
+        """Make *part* due, because its run may be killed."""
         self._path(part).unlink(missing_ok=True)
+        self._files_at_start[part] = _files_of(part, _read_tree(self._root))
 
-    def remember(self, part: Part, result: Result) -> None:
-        """Record the *result* if it is a pass, and if no file of *part* has changed meanwhile."""
+    def note_end(self, part: Part, result: Result) -> Result:
+        """Record a pass, and return *result*. A part whose files have changed stays due instead."""
         if result.outcome is not Outcome.PASSED:
-            return
-        if _files_of(part, _read_tree(self._root)) != _files_of(part, self._tree):
-            return
-        fingerprint = self._fingerprint(part)
-        stored = {"fingerprint": fingerprint, "seconds": result.seconds, "note": result.note}
-        self._path(part).write_text(json.dumps(stored), encoding="utf-8")
+            return result
+        files = _files_of(part, _read_tree(self._root))
+        if changed := {file.name for file in {*files} ^ {*self._files_at_start[part]}}:
+            return Result(part.name, Outcome.DUE, 0, f"passed, but {min(changed)} has changed")
+        record = _fingerprint(files), result.seconds, result.note
+        self._path(part).write_text(json.dumps(record), encoding="utf-8")
+        return result
 
     def _path(self, part: Part) -> Path:
         return self._folder / f"{part.name}.passed"
 
-    def _fingerprint(self, part: Part) -> str:
-        files = [(file.name, file.digest) for file in _files_of(part, self._tree)]
-        # pytest's variable may deselect tests.
-        inputs = (files, sys.version, os.environ.get("PYTEST_ADDOPTS"))
-        return hashlib.sha256(ascii(inputs).encode()).hexdigest()
+
+def _fingerprint(files: list[File]) -> str:
+    contents = [(file.name, file.digest) for file in files]
+    # pytest's variable may deselect tests.
+    inputs = (contents, sys.version, os.environ.get("PYTEST_ADDOPTS"))
+    return hashlib.sha256(ascii(inputs).encode()).hexdigest()
 
 
 def _files_of(part: Part, tree: list[File]) -> list[File]:
@@ -76,7 +78,8 @@ def _files_of(part: Part, tree: list[File]) -> list[File]:
 def _read_tree(root: Path) -> list[File]:
     """Return all files that git does not ignore, whether they are committed or not."""
     command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
-    listing = subprocess.run(command, cwd=root, stdout=subprocess.PIPE, check=True).stdout  # noqa: S603 - our own command
+    # In a session of its own, git survives a Ctrl-C, after which the table is still wanted.
+    listing = subprocess.check_output(command, cwd=root, start_new_session=True)  # noqa: S603 - our own command
     files = []
     for name in sorted({*os.fsdecode(listing).split("\0")}):
         path = root / name

@@ -28,7 +28,8 @@ ALL_MARKDOWN = ("",)
 NO_MARKDOWN = ()
 README = ("README.md",)
 """Each installation of the project copies this file into the package's metadata."""
-MANUAL = (*README, "docs/")
+MANUAL = (*README, "docs/", "packaging/")
+"""What a play reads. It also builds all wheels, each with its README."""
 PACKAGED = ("src/", "example/")
 """The Markdown in these folders belongs to the product, and so counts as code."""
 

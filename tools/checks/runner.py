@@ -5,11 +5,12 @@ import shlex
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Container, Sequence
 from contextlib import suppress
 from pathlib import Path
 from threading import Event
 
+from tools.checks.memory import Memory
 from tools.checks.parts import ROOT, Part
 from tools.checks.results import NAME_WIDTH, UNAVAILABLE, Outcome, Result, outcome_of
 
@@ -81,12 +82,12 @@ def run_parts(
     *,
     may_skip: Container[Part],
     interrupted: Event,
-    on_result: Callable[[Part, Result], None],
+    memory: Memory | None,
 ) -> dict[Part, Result]:
     """
     Start the *parts* in order, and return a result for each, even after an interruption.
 
-    *on_result* gets each result as soon as its part has ended.
+    The *memory* learns of each start and each end at once.
     Only the parts in *may_skip* pass if they skip a test. The output of a part is printed if the
     part has not passed, or while it runs if it is the only one.
     """
@@ -101,6 +102,8 @@ def run_parts(
             while not interrupted.is_set() and (starting := _next_part(waiting, jobs)):
                 waiting.remove(starting)
                 print(f"{starting.name:<{NAME_WIDTH}}started", flush=True)
+                if memory:
+                    memory.note_start(starting)
                 jobs.append(Job(starting, logs / f"{starting.name}.log"))
             time.sleep(POLL_SECONDS)
             for job in jobs.copy():
@@ -109,9 +112,8 @@ def run_parts(
                     job.show_log()
                 if result:
                     jobs.remove(job)
-                    results[job.part] = result
-                    on_result(job.part, result)
-                    print(result.row(), flush=True)
+                    results[job.part] = memory.note_end(job.part, result) if memory else result
+                    print(results[job.part].row(), flush=True)
     finally:  # Printing fails once the terminal or a pipe has closed.
         for job in jobs:
             job.stop()
