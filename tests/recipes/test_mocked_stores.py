@@ -18,7 +18,7 @@ def test_a_recipe_takes_a_mock(recipe, store):
 
 @pytest.mark.parametrize("store", [Mock(spec=Store), create_autospec(Store, instance=True)])
 def test_a_dict_reads_from_a_mock_of_a_store(store):
-    store.get.return_value = "1"
+    store.get = Mock(return_value="1")
 
     assert ReplicatedDict(store, "stock/", type=int).get("nails") == 1
 
