@@ -43,6 +43,7 @@ def test_an_item_is_committed_once_although_the_function_runs_again(store, mails
     item = mails.take(timeout_seconds=0)
     assert (len(runs), item.number, item.value) == (2, number, [1])
     assert (stock["hats"], len(mails)) == (4, 1)
+    assert mails.done(item)  # Or its lease's thread would outlive the test.
 
 
 def test_a_function_that_only_puts_is_committed(store, mails):
