@@ -33,11 +33,18 @@ def read_directory_owner(directory: Path) -> Entry | None:
     return parse_entry(text, str(directory / OWNER_FILE)) if text else None
 
 
+def _state_files(directory: Path) -> list[Path]:
+    # Python 3.15's Path.glob imports a module, and a child that is forked meanwhile would hang.
+    if not directory.is_dir():
+        return []
+    return [path for path in directory.iterdir() if path.suffix == ".state"]
+
+
 def check_directory_owner(directory: Path, entry: Entry) -> None:
     """Raise ConfigError if *directory* belongs to another entry, whose state would be ignored."""
     owner = read_directory_owner(directory)
     if owner is None:
-        others = (state for state in directory.glob("*.state") if state.stem != entry.uid)
+        others = (state for state in _state_files(directory) if state.stem != entry.uid)
         other = next((state for state in others if state.with_suffix(".lock").exists()), None)
         if other is not None:
             raise ConfigError(
@@ -66,7 +73,7 @@ def check_no_unexpanded_variables(settings: JoinSettings) -> str | None:
     )
     variable = ENVIRONMENT_VARIABLES["directory"]
     remedy = f"give a path without them in {variable}, or in the argument directory"
-    if read_directory_owner(directory) is None and not any(directory.glob("*.state")):
+    if read_directory_owner(directory) is None and not _state_files(directory):
         raise ConfigError(f"{problem}: {remedy}")
     return (
         f"{problem}. It holds this voter's data: move that while the voter is stopped, and {remedy}"
