@@ -93,7 +93,7 @@ def test_the_whole_suite_has_each_test_of_ci_once(
     collected: dict[str, list[str]], runs: dict[str, list[str]]
 ) -> None:
     in_ci = [node_id for node_id, names in runs.items() if names and names[0] in CI_PARTS]
-    pieces = [*parts.WHOLE_SUITE.values(), parts.Tests(parts.UWSGI)]
+    pieces = [*parts.WHOLE_SUITE.values(), parts.Tests(parts.ONLY_IN_VENV)]
 
     counts = {test: sum(piece.selects(test, collected[test]) for piece in pieces) for test in in_ci}
 

@@ -209,13 +209,17 @@ COURSE_MISTAKES = _paths("attack/test_hints.py attack/test_lockstep.py")
 MAPS = "tests/chain/test_maps.py"
 DJANGO_TASKS = _paths("live/django/test_tasks.py")
 """These need Django 6, which the oldest Python does not get."""
-UWSGI = _paths("""
+ONLY_IN_VENV = _paths("""
     live/joining/test_join_forks.py::test_join_names_the_option_that_uwsgi_needs
     live/joining/test_join_forks.py::test_writes_and_leader_election_work_under_uwsgi
     live/joining/test_join_forks.py::test_connect_works_with_the_defaults_of_uwsgi
     live/recipes/test_web_servers.py::test_no_job_runs_in_the_master_of_uwsgi
+    live/recipes/test_recipes.py::test_the_recipes_continue_on_the_keys_of_release_0_2
 """)
-"""Only .venv has uWSGI, which must be linked against a Python with its library."""
+"""
+Only .venv has uWSGI, which must be linked against a Python with its library. Release 0.2.0 needs
+``immutables``, which the newest Pythons lack.
+"""
 
 UNITS = Tests(("tests",), NOT_UNITS, unmarked=("slow", "release"), options=_in_workers(2))
 # Live tests often wait, so they get more workers than there are cores.
@@ -231,7 +235,7 @@ WHOLE_SUITE = {
     "teaching": Tests((*TEACHING, *SEARCHES, *SIMULATED)),
     "others": Tests((*_paths("browser"), *CAMPAIGNS, *DEPLOYMENT_FILES), DJANGO.paths),
     "live": Tests(
-        LIVE.paths, (*WINDOWS, *STORM_TESTS, *DJANGO.paths, *UWSGI), options=_in_workers(2)
+        LIVE.paths, (*WINDOWS, *STORM_TESTS, *DJANGO.paths, *ONLY_IN_VENV), options=_in_workers(2)
     ),
     "django": DJANGO,
 }
@@ -261,7 +265,7 @@ PYTHON_DIFFERENCES = Tests(
         *_paths("practice/test_subprocess_check.py"),
         *SMOKE,
     ),
-    (*CAMPAIGNS, *UWSGI),
+    (*CAMPAIGNS, *ONLY_IN_VENV),
     options=_in_workers(2),
 )
 """The tests of what differs between Pythons. Those between the oldest and the newest run them."""

@@ -468,7 +468,7 @@ def test_a_key_that_holds_something_else_is_refused(
         ("job --wait soon -- ls", 2, "--wait must be a time, such as"),
         ("job --zone UTC -- ls", 2, "--zone needs --period"),
         ("job --period 1d --zone Europe -- ls", 2, "No time zone is named 'Europe'"),
-        ("job --period 999999999d --zone Japan -- ls", 2, "out of range"),
+        ("job --period 999999999d --zone Japan -- ls", 2, "2739877"),  # The year.
         ("job --lease 0.1 -- ls", 2, "--lease must be at least 1 second"),
         ("job --wait 1h --no-wait -- ls", 2, "exclude each other"),
         ("job -- no-such-program", 127, '"no-such-program" is not found'),

@@ -164,7 +164,8 @@ def test_an_invalid_action_is_refused_and_the_cluster_continues(lab: LabProcess)
     with pytest.raises(urllib.error.HTTPError) as error:
         lab.perform(action="restart", server="A")
 
-    assert "nothing to restart" in json.load(error.value)["error"]
+    with error.value as response:
+        assert "nothing to restart" in json.load(response)["error"]
     lab.set("A", "still here")
 
 

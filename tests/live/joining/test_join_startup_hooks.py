@@ -1,6 +1,7 @@
 """The server and the proxy of ``join`` find their libraries, but never load the application."""
 
 import subprocess
+import sys
 import sysconfig
 import venv
 import zipfile
@@ -119,7 +120,9 @@ def test_the_dependencies_may_be_installed_through_any_import_hook(machine, site
 
 
 def test_a_folder_may_have_any_name(machine, site_packages):
-    name = "12:30 'a\" \\n é \udcff"
+    name = "12:30 'a\" \\n é "
+    if sys.version_info < (3, 12):  # Newer ones load no C module from a path that is not UTF-8.
+        name += "\udcff"
     libraries = site_packages.rename(machine.folder / name)
     site_packages.mkdir()
     program = f"import site; site.addsitedir({str(libraries)!a})\n{PROGRAM}"
