@@ -143,7 +143,8 @@ def _on_hosts(play: str) -> Part:
     hosts = f"{PYTHON} -m tools.hosts --folder build/hosts/{play}"
     # A failed play would leave its machines running.
     command = f"trap '{hosts} down' EXIT && {hosts} play {play}"
-    return Part(f"hosts-{play}", command=command, needs=f"{hosts} image", markdown=MANUAL)
+    needs = f"{hosts} image"
+    return Part(f"hosts-{play}", command=command, needs=needs, mostly_waits=True, markdown=MANUAL)
 
 
 def _in_containers(suite: str) -> Part:
@@ -312,6 +313,7 @@ TIERS = {
         _storm("join-storm", "-m tools.join_storm", NAMESPACES),
         _storm("lock-storm", "tools/periods.py"),
         _storm("valkey-storm", "-m tools.valkey_storm", f"hash nft valkey-server && {NAMESPACES}"),
+        *map(_on_hosts, ("upgrade", "changes", "restores", "recoveries", "members", "valkey")),
         Part("long-live", (LONG_LIVE,)),
         Part("long-cases", (LONG_CASES,)),
         *_whole_suite("newest", NEWEST, "newest"),
@@ -334,8 +336,7 @@ TIERS = {
             markdown=README,
         ),
         Part("wheels", (Tests(_paths("packaging"), DEPLOYMENT_FILES),)),
-        *map(_on_hosts, ("upgrade", "changes", "restores", "recoveries", "members", "valkey")),
-        # Three engines at a time would starve their servers. So these follow the storms.
+        # These do not mostly wait: three engines at a time would starve their servers.
         *map(_in_containers, ("rollouts", "compose", "voters", "procedures", "faults")),
         *map(_in_containers, ("servers-compose", "servers-kubernetes", "django")),
         Part("storm", command=f"{PYTHON} -m tools.storm", runs_alone=True, markdown=NO_MARKDOWN),
