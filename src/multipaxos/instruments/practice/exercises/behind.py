@@ -182,8 +182,9 @@ def _snapshot_case(
 
 def _variations() -> Iterator[Case]:
     hint = "It only matters who is ahead, not by how much."
-    for local_link, link in product((5, 0, 1, 2, 1000), (4, 6, 0, 1, 2, 999, 1000, 1001, 10**6)):
+    for local_link, link in product((5, 0, 1, 2, 5000), (4, 6, 0, 1, 2, 4999, 5000, 5001, 10**6)):
         # int(str(...)) makes an equal but distinct object, to catch comparisons with "is".
+        # Python 3.15 shares the objects of all numbers up to 1024.
         yield _position_case("C", link, hint, local_link=int(str(local_link)))
         yield _snapshot_case(link, hint, local_link=int(str(local_link)))
     for falsy in FALSY_VALUES:

@@ -119,7 +119,7 @@ def _variations() -> Iterator[Case]:
             hint,
             new_result=result,
         )
-    for last, bobs_last in product((3, 9, 10, 1000), (1, 10, 2000)):
+    for last, bobs_last in product((3, 9, 10, 5000), (1, 10, 9000)):
         # Vary the order of the clients, in case a solution relies on it.
         if bobs_last < last:
             newest = {"bob": bobs_last, "ann": last}
@@ -129,7 +129,7 @@ def _variations() -> Iterator[Case]:
             yield _case(
                 f"Ann's requests up to {last} were applied, and Bob's up to {bobs_last}. Her "
                 f"request {sequence} is chosen.",
-                int(str(sequence)),  # An equal number need not be the same object.
+                int(str(sequence)),  # Above 1024, an equal number is another object.
                 newest,
                 "Compare its number with that of Ann's newest request.",
             )
