@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from shutil import which
 from typing import Any
+from urllib.error import HTTPError
 from urllib.parse import parse_qs, urlsplit
 from urllib.request import Request, urlopen
 
@@ -121,9 +122,9 @@ def call_server(url: str, name: str, body: object) -> list[Any]:
     try:
         with urlopen(request) as reply:  # noqa: S310
             return [reply.status, reply.read().decode()]
-    except OSError as error:
-        refused: Any = error
-        return [refused.code, refused.read().decode()]
+    except HTTPError as refusal:
+        with refusal:
+            return [refusal.code, refusal.read().decode()]
 
 
 def wait_for_python(page: Page, script: str) -> Any:
