@@ -149,7 +149,7 @@ def key_is_changed(cluster: StormCluster, wait: Wait) -> None:
 def certificate_is_renewed(cluster: StormCluster, wait: Wait) -> None:
     """Replace the servers' certificate, and check that a new client can connect."""
     cluster.authority.issue("server")
-    cluster.run("get", "nothing")
+    cluster.run("get", "nothing", "--timeout", str(WAIT_SECONDS_MAX))
     wait()
 
 
