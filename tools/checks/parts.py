@@ -338,7 +338,9 @@ TIERS = {
         Part("wheels", (Tests(_paths("packaging"), DEPLOYMENT_FILES),)),
         # These do not mostly wait: three engines at a time would starve their servers.
         *map(_in_containers, ("rollouts", "compose", "voters", "procedures", "faults")),
-        *map(_in_containers, ("servers-compose", "servers-kubernetes", "django")),
+        *map(_in_containers, ("servers-compose", "servers-kubernetes")),
+        # No call of Django's replicas may fail, and they need both cores.
+        replace(_in_containers("django"), runs_alone=True),
         Part("storm", command=f"{PYTHON} -m tools.storm", runs_alone=True, markdown=NO_MARKDOWN),
         Part("windows", (UNDER_WINE,), needs="hash wine && tools/wine.sh install", runs_alone=True),
         _in_surroundings("surroundings-limits", "gvisor slow-disks distance half-core memory"),
