@@ -35,9 +35,10 @@ def read_directory_owner(directory: Path) -> Entry | None:
 
 def _state_files(directory: Path) -> list[Path]:
     # Python 3.15's Path.glob imports a module, and a child that is forked meanwhile would hang.
-    if not directory.is_dir():
+    try:
+        return [path for path in directory.iterdir() if path.suffix == ".state"]
+    except OSError:  # As with glob, a missing or unreadable directory has none.
         return []
-    return [path for path in directory.iterdir() if path.suffix == ".state"]
 
 
 def check_directory_owner(directory: Path, entry: Entry) -> None:
