@@ -1,4 +1,4 @@
-"""Tests that callers who need not wait for each other send few more commands than a lone caller."""
+"""Tests that each of many callers sends few more commands than a lone caller."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -58,6 +58,33 @@ def test_a_newcomer_passes_the_waiters_only_if_permits_remain_for_them(
 
     assert simulation.run(newcomer.store, acquire) is is_acquired
     assert simulation.call("EXISTS", "k/0", "k/1") == 0
+
+
+def test_a_newcomer_does_not_wait_for_a_waiter_that_came_and_went_between_its_reads(
+    simulation: RecipeSimulation,
+) -> None:
+    holder, first, visitor, newcomer = (
+        AsyncSemaphore(simulation.program(), key="k", permits=1) for _ in range(4)
+    )
+    simulation.run(holder.store, holder.acquire)
+    simulation.start(first.store, first.acquire)
+    simulation.wait(0.2)
+    calls = simulation.cluster.calls
+    earlier_count = len(calls)
+    waiting = simulation.start(newcomer.store, newcomer.acquire)
+    assert simulation.cluster.run_until(lambda: len(calls) > earlier_count, limit_seconds=1)
+    newcomer.store.paused_until = simulation.now + 0.5  # It has asked for the list of waiters.
+    simulation.wait(0.1)
+    simulation.run(visitor.store, partial(visitor.acquire, timeout_seconds=0.1))
+    simulation.call("SET", "other", "value")  # The next read has a later link than that departure.
+    simulation.wait(1)
+
+    simulation.run(holder.store, holder.release)
+    simulation.wait(0.2)
+    simulation.run(first.store, first.release)
+    simulation.wait(0.2)
+
+    assert waiting.result
 
 
 def test_the_readers_of_one_program_do_not_collide(simulation: RecipeSimulation) -> None:

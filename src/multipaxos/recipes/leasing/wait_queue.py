@@ -186,7 +186,8 @@ class QueuedWaiter(Generic[A]):
         self._predecessors = []
         queued_names = self._queue_value.split()
         if queued_names:
-            link, self._predecessors = await self._find_live_waiters(queued_names)
+            # Keep the link of the list. A waiter that it lacks may leave again before this read.
+            _, self._predecessors = await self._find_live_waiters(queued_names)
         if not self._predecessors:
             result = await self._attempt(self._call, None)
         else:
