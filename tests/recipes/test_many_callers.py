@@ -60,6 +60,24 @@ def test_a_newcomer_passes_the_waiters_only_if_permits_remain_for_them(
     assert simulation.call("EXISTS", "k/0", "k/1") == 0
 
 
+def test_a_waiter_is_not_woken_by_the_arrival_of_its_predecessor(
+    simulation: RecipeSimulation,
+) -> None:
+    holder, first, *waiters = (
+        AsyncSemaphore(simulation.program(), key="k", permits=1) for _ in range(CALLERS)
+    )
+    simulation.run(holder.store, holder.acquire)
+    simulation.start(first.store, first.acquire)
+    simulation.wait(0.2)
+
+    with simulation.record_commands() as commands:
+        for waiter in waiters:
+            simulation.start(waiter.store, waiter.acquire)
+        simulation.wait(0.5)
+
+    assert commands.count("MGET") == len(waiters)  # Each reads the entries ahead of it once.
+
+
 def test_a_newcomer_does_not_wait_for_a_waiter_that_came_and_went_between_its_reads(
     simulation: RecipeSimulation,
 ) -> None:

@@ -18,6 +18,7 @@ from functools import partial
 from itertools import compress
 from typing import Generic, TypeAlias, TypeVar
 
+from multipaxos.client.watching import Change
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.keyspace.recipe_formats import WAITING_PREFIX
 from multipaxos.machines.state_machine import Command
@@ -43,11 +44,21 @@ class Blocked:
     link: int = 0
     """The link at which the values were read."""
     observed_values: Mapping[str, str | None] = field(default_factory=dict)
+    awaits_deletion: bool = False
+    """Whether only the deletion of a key ends the wait."""
 
     @property
     def has_lost_race(self) -> bool:
         """Whether there is nothing to wait for, so that the attempt can be repeated at once."""
         return not self.observed_values
+
+    def is_ended_by(self, change: Change) -> bool:
+        """Return whether the attempt may succeed after *change*."""
+        if change.missed:  # The watch has skipped some changes.
+            return True
+        if self.awaits_deletion and change.value is not None:
+            return False
+        return bool(change.value != self.observed_values.get(change.key or "", change.value))
 
 
 LOST_RACE = Blocked()
@@ -79,9 +90,7 @@ class ChangeWaiter:
             self._call.watch(link, prefix=prefix)
         poll_deadline = deadline.capped_at(self._poll_seconds)
         while change := await self._call.next_change(poll_deadline):
-            observed_value = blocked.observed_values.get(change.key or "", change.value)
-            # ``missed`` means that the watch has skipped some changes.
-            if change.missed or observed_value != change.value:
+            if blocked.is_ended_by(change):
                 self.last_wakeup_link = change.link
                 return
 
@@ -284,7 +293,9 @@ class QueuedWaiter(Generic[A]):
             names = [name for name in earlier if name in queued_names] + present
 
     def _blocked_by_predecessor(self, link: int) -> Blocked:
-        return Blocked(link, {queue_entry_key(self._key, self._predecessors[-1]): WAITING_PREFIX})
+        entry_key = queue_entry_key(self._key, self._predecessors[-1])
+        # The watch may also report the entry's creation, if that came after *link*.
+        return Blocked(link, {entry_key: WAITING_PREFIX}, awaits_deletion=True)
 
     def _leave_queue(self) -> None:
         queue_entry = self._queue_entry
