@@ -105,6 +105,37 @@ def test_a_newcomer_does_not_wait_for_a_waiter_that_came_and_went_between_its_re
     assert waiting.result
 
 
+def test_the_first_waiter_takes_a_released_permit_with_one_read_and_one_write(
+    simulation: RecipeSimulation,
+) -> None:
+    holder, waiter = (AsyncSemaphore(simulation.program(), key="k", permits=1) for _ in range(2))
+    simulation.run(holder.store, holder.acquire)
+    waiting = simulation.start(waiter.store, waiter.acquire)
+    simulation.wait(0.2)
+
+    with simulation.record_commands() as commands:
+        simulation.run(holder.store, holder.release)
+        simulation.wait_for_result(waiting)
+
+    assert commands == ["TRANSACTION", "MGET", "TRANSACTION"]  # The first is the release.
+
+
+def test_the_first_waiter_acquires_although_its_entry_was_deleted(
+    simulation: RecipeSimulation,
+) -> None:
+    holder, waiter = (AsyncSemaphore(simulation.program(), key="k", permits=1) for _ in range(2))
+    simulation.run(holder.store, holder.acquire)
+    waiting = simulation.start(waiter.store, waiter.acquire)
+    simulation.wait(0.2)
+    simulation.call("DEL", *simulation.call("KEYS", "k#line/*"))
+
+    with simulation.record_commands() as commands:
+        simulation.run(holder.store, holder.release)
+        assert simulation.wait_for_result(waiting)
+
+    assert len(commands) < 15
+
+
 def test_the_readers_of_one_program_do_not_collide(simulation: RecipeSimulation) -> None:
     """Each sends a lone reader's four commands, and one to find the other readers."""
     program = simulation.program()

@@ -161,9 +161,14 @@ class QueuedWaiter(Generic[A]):
             self._leave_queue()
 
     async def _advance(self) -> A | Blocked:
-        if self._leases.is_held(self._queue_entry):
-            return await self._check_position()
-        return await self._attempt_or_enqueue()
+        if self._queue_entry is None or not self._leases.is_held(self._queue_entry):
+            return await self._attempt_or_enqueue()
+        if not self._predecessors:
+            # The first waiter stays first, and its transaction checks that its entry still exists.
+            result = await self._attempt_at_front(self._queue_entry)
+            if not isinstance(result, Blocked):
+                return result
+        return await self._check_position()
 
     async def _should_give_up(self) -> bool:
         """Return whether to give up before the deadline. Never by default."""
