@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from tests.recipes.simulation import RecipeSimulation
 
-from multipaxos.recipes import AsyncLock, AsyncReadLock, AsyncSemaphore
+from multipaxos.recipes import AsyncElection, AsyncLock, AsyncReadLock, AsyncSemaphore
 
 CALLERS = 16
 ROUNDS = 5
@@ -134,6 +134,16 @@ def test_the_first_waiter_acquires_although_its_entry_was_deleted(
         assert simulation.wait_for_result(waiting)
 
     assert len(commands) < 15
+
+
+def test_few_arrivals_at_a_busy_election_trim_its_queue(simulation: RecipeSimulation) -> None:
+    """A trim costs one more read, of the list's expiry."""
+    elections = [AsyncElection(simulation.program(), key="k") for _ in range(CALLERS)]
+
+    with simulation.record_commands() as commands:
+        commands_per_hold(simulation, elections)
+
+    assert 0 < commands.count("PTTL") < ROUNDS * CALLERS / 4
 
 
 def test_the_readers_of_one_program_do_not_collide(simulation: RecipeSimulation) -> None:

@@ -225,7 +225,7 @@ class QueuedWaiter(Generic[A]):
 
     async def _enqueue(self) -> A | Blocked | None:
         """
-        Join the queue, and remove the waiters that are gone. A subclass may also return a result.
+        Join the queue, and trim it if most waiters are gone. A subclass may also return a result.
 
         If the store is full, the contender waits outside the queue.
         """
@@ -239,7 +239,7 @@ class QueuedWaiter(Generic[A]):
         queue_entry.index_key = key  # Renewing the entry then also renews the list.
         departed = set(self._queue_value.split()).difference(self._predecessors)
         commands: list[Command] = []
-        if departed:
+        if len(departed) > len(self._predecessors):  # A trim costs a read, so let it remove many.
             # If another waiter has joined meanwhile, CAS fails, and a later waiter trims the list.
             _, ttl_ms = await self._call.execute("PTTL", key)
             trimmed_value = "".join(f"{waiter} " for waiter in self._predecessors)
