@@ -68,6 +68,7 @@ BULK_COMMANDS = (
     "GEOSEARCHSTORE other g FROMLONLAT 13.5 52.5 BYBOX 400 400 km",
     *("PFADD other #...", "MGET k:#...", "MSET k:#,new...", "MSETNX new:#,#...", "EXISTS k:#..."),
     *("TOUCH k:#...", "MPTTL k:#...", "MFILL new:#,99999,#...", "KEYS k:*", "GETPREFIX k:"),
+    *("COUNTPREFIX k:", "KEYPAGE k:* N REV WITHVALUES"),
     *("SCAN 0 MATCH k:* COUNT N", "RANDOMKEY", "DBSIZE"),
     *("BITFIELD other INCRBY,u8,@,1...", "BITFIELD_RO text GET,u8,@..."),
     *("PFCOUNT k:none:#...", "PFMERGE other k:none:#...", "BITOP OR other k:#..."),

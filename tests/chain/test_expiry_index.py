@@ -1,17 +1,17 @@
-"""Tests the index that keeps keys sorted by expiry time, in buckets of limited size."""
+"""Tests the index that keeps keys sorted by expiry time."""
 
 from random import Random
 
 import pytest
 
-from multipaxos.chain import expiry_index
 from multipaxos.chain.expiry_index import ExpiryIndex
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyspace import sorted_set
 from multipaxos.machines.maps import Map
 
 
 def test_the_index_agrees_with_a_full_scan_of_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(expiry_index, "BUCKET_SIZE_MAX", 4)
+    monkeypatch.setattr(sorted_set, "LEAF_ITEMS_MAX", 4)
     rng = Random(1)
     machine = Dictionary()
     index = ExpiryIndex()
@@ -34,4 +34,3 @@ def test_the_index_agrees_with_a_full_scan_of_the_state(monkeypatch: pytest.Monk
             == expired
         )
         assert (index.earliest_time, index.earliest_key) == min(expiries, default=(None, ""))
-        assert all(len(bucket) <= 4 for bucket in index.databases[0].buckets)

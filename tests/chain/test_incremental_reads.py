@@ -7,8 +7,13 @@ import pytest
 
 from multipaxos.machines import pipelines
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
-from multipaxos.machines.execution.incremental_reads import PATTERN_TOO_COMPLEX, read_incrementally
+from multipaxos.machines.execution.incremental_reads import (
+    PATTERN_TOO_COMPLEX,
+    Indexes,
+    read_incrementally,
+)
 from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyspace import search
 from multipaxos.machines.keyspace.incremental_scan import (
     KEYS_PER_STEP,
     ScanIndex,
@@ -41,9 +46,9 @@ def run_to_completion(steps: Generator[None, None, T]) -> tuple[T, int]:
 
 def read(command: Command, scan_index: ScanIndex | None = None) -> Result:
     """Run *command* incrementally, and check that it takes several steps."""
-    scan_indexes_by_database = {0: scan_index or ScanIndex(STATE)}
+    indexes = Indexes(for_scans={0: scan_index or ScanIndex(STATE)})
     result, count = run_to_completion(
-        read_incrementally(Dictionary().at(NOW), STATE, command, scan_indexes_by_database)
+        read_incrementally(Dictionary().at(NOW), STATE, command, indexes)
     )
     assert count > 1
     return result
@@ -116,7 +121,7 @@ def test_a_scan_index_is_rebuilt_when_the_state_outgrows_it() -> None:
 
 
 def test_an_invalid_incremental_read_returns_an_error() -> None:
-    steps = read_incrementally(FirstDictionary(), Map(), ("RANDOMKEY",), {})
+    steps = read_incrementally(FirstDictionary(), Map(), ("RANDOMKEY",), Indexes())
 
     assert "unknown command" in str(run_to_completion(steps)[0])
 
@@ -132,6 +137,16 @@ def test_many_strings_are_sorted_in_steps() -> None:
 
 def test_a_pattern_that_takes_long_to_compile_is_refused() -> None:
     """Compiling a pattern cannot be split into steps."""
-    steps = read_incrementally(Dictionary(), Map(), ("KEYS", "[a-\uffff]" * 200), {})
+    steps = read_incrementally(Dictionary(), Map(), ("KEYS", "[a-\uffff]" * 200), Indexes())
 
     assert run_to_completion(steps)[0] == PATTERN_TOO_COMPLEX
+
+
+@pytest.mark.parametrize("count", [1, 30, 5000])
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_page_without_an_index_has_the_first_keys(monkeypatch, count, reverse):
+    monkeypatch.setattr(search, "KEYS_SORTED_PER_STEP", 50)
+    live_keys = sorted(KEYS[2::3], reverse=reverse)
+    options = ("AFTER", live_keys[9], *["REV"] * reverse)
+
+    assert read(("KEYPAGE", "key *", str(count), *options)) == tuple(live_keys[10:][:count])

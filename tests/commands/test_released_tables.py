@@ -11,6 +11,7 @@ import pytest
 
 from multipaxos.chain.messages import CURRENT_RELEASE
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyed_machine import LOCAL_COMMANDS
 from multipaxos.machines.register import Register
 from multipaxos.machines.versions.definitions import COMMANDS_V4
 
@@ -44,7 +45,9 @@ def test_a_released_version_has_the_commands_of_its_release(version: int) -> Non
         for introduced_in, line in RELEASED_DECLARATIONS
         if introduced_in <= version
     }
-    forms = Dictionary().of_version(version).forms.values()
+    # No link has a local command: see tests/runtime/test_key_orders.py.
+    all_forms = Dictionary().of_version(version).forms
+    forms = [form for name, form in all_forms.items() if name not in LOCAL_COMMANDS]
 
     declared = {f"{'reads' if form.reads else 'writes'} {form.usage}" for form in forms}
 

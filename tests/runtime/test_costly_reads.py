@@ -32,6 +32,7 @@ from multipaxos.runtime.node.requests.costly_reads import (
     SCAN_ORDER_CACHE_SECONDS,
     CostlyReads,
 )
+from multipaxos.runtime.node.requests.key_orders import KeyOrders
 from multipaxos.runtime.node.requests.submission import BARRIER_POLL_SECONDS, InternalClient
 
 READ = make_request_id()
@@ -50,8 +51,9 @@ class ReadHarness:
         requests: Any = self
         # "look" is only the prefix of the internal client's id.
         barrier = partial(InternalClient("look", requests, self.clock).submit, READ_BARRIER)
+        key_orders = KeyOrders(self.replica.replica, TimeSlicer(self.clock), self.log)
         self.reads = CostlyReads(
-            self.replica.replica, barrier, TimeSlicer(self.clock), self.clock, self.log
+            self.replica.replica, barrier, TimeSlicer(self.clock), self.clock, self.log, key_orders
         )
         self.pending_barriers: dict[RequestID, Callable[[Outcome], None]] = {}
         self.withdrawn: list[RequestID] = []

@@ -3,7 +3,9 @@
 from collections.abc import Callable, Generator
 from typing import Any
 
-from multipaxos.loop.time_slices import JOBS_MAX, SLICE_SECONDS, TimeSlicer
+from harness.virtual.reactor import VirtualReactor
+
+from multipaxos.loop.time_slices import GIVE_WAY_SECONDS, JOBS_MAX, SLICE_SECONDS, TimeSlicer
 
 
 class ManualReactor:
@@ -107,3 +109,24 @@ def test_cancelling_the_last_task_leaves_nothing_scheduled() -> None:
 
     assert log == []
     assert reactor.scheduled == []
+
+
+def test_a_less_urgent_task_gives_way_only_while_the_other_runs() -> None:
+    reactor = VirtualReactor()
+    urgent = TimeSlicer(reactor)
+    patient = TimeSlicer(reactor, gives_way_to=urgent)
+    log: list[str] = []
+
+    def work_in_slices(name: str, steps: int) -> Generator[None, None, None]:
+        for _ in range(steps):
+            log.append(name)
+            reactor.rightNow += 1.01 * SLICE_SECONDS
+            yield
+
+    urgent.begin(work_in_slices("u", 30), lambda _: None)
+    patient.begin(work_in_slices("p", 30), lambda _: None)
+    while patient.has_jobs:
+        reactor.call_next()
+
+    assert 2 <= "".join(log).rstrip("p").count("p") <= 6
+    assert reactor.seconds() < 60 * 1.01 * SLICE_SECONDS + 2 * GIVE_WAY_SECONDS

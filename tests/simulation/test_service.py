@@ -297,7 +297,7 @@ def test_a_read_that_finds_the_wrong_page_by_position_ends() -> None:
     inject_bug = method_patcher(tree, "bisect_right", lambda *_: 1)
 
     with inject_bug(), pytest.raises(AssertionError, match="the leaf has no record"):
-        RandomRun(short_plan("collections", 13)).violation()
+        RandomRun(short_plan("collections", 3)).violation()
 
 
 def test_an_internal_error_fails_the_run() -> None:

@@ -28,7 +28,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.slow_apply import SimulatedApplyThread
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines import find_machine
-from multipaxos.machines.keyspace import page_store
+from multipaxos.machines.keyspace import page_store, sorted_set
 from multipaxos.machines.state_machine import EXPIRED, Command
 from multipaxos.strategies import expiry
 from multipaxos.strategies.expiry import removal
@@ -327,7 +327,7 @@ def test_pages_are_freed_after_a_restart_too(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_many_keys_are_removed_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(removal, "REMOVALS_PER_LINK_MAX", 2)
-    monkeypatch.setattr(expiry_index, "BUCKET_SIZE_MAX", 2)
+    monkeypatch.setattr(sorted_set, "LEAF_ITEMS_MAX", 2)
     cluster = running_cluster()
     for number in range(5):
         execute(cluster, "A", f"SET k{number} 1 PX 1000")
@@ -335,7 +335,7 @@ def test_many_keys_are_removed_in_batches(monkeypatch: pytest.MonkeyPatch) -> No
     for seconds in range(2, 12):
         execute(cluster, "A", f"EXPIRE k0 {seconds}")
         index = vars(cluster.servers["A"].replica)["_expiries"].databases[0]
-        index_sizes.append(sum(map(len, index.buckets)))
+        index_sizes.append(len([*index.in_order]))
 
     cluster.run_for(1.2)
 

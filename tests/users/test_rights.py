@@ -42,6 +42,12 @@ def test_a_listing_must_stay_within_a_prefix(cluster: ServerWithUsers) -> None:
         ["shared/1", "c"],
     ]
     assert ann.ask("SCAN", "0", "COUNT", "99", "match", "ann/*") == ["0", ["ann/1"]]
+    assert ann.ask_all(("KEYPAGE", "ann/*", 9, "AFTER", ""), ("COUNTPREFIX", "ann/")) == [
+        ["ann/1"],
+        1,
+    ]
+    for listing in ("KEYPAGE", "ann*", 9, "AFTER", "ann/"), ("COUNTPREFIX", "ann"):
+        assert ann.ask(*listing) == f"{NOPERM_PREFIX} read all keys that begin with 'ann'"
     assert ann.ask("KEYS", "ann*") == f"{NOPERM_PREFIX} read all keys that begin with 'ann'"
     assert ann.ask("SCAN", "0", "TYPE", "ann/") == f"{NOPERM_PREFIX} read all keys"
 

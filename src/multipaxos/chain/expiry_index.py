@@ -5,28 +5,23 @@ Each database is indexed separately, so that FLUSHDB drops its entries at once. 
 TTL, a key may be attached to a lease key, as in etcd, and then expires together with that key.
 """
 
-from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field, replace
-from itertools import chain, islice, takewhile
+from itertools import islice, takewhile
 from operator import itemgetter
 from typing import Self, TypeAlias
 
 from multipaxos.machines.keyspace.databases import FlushChanges, split_qualified_key
 from multipaxos.machines.keyspace.flat_view import flatten_databases
+from multipaxos.machines.keyspace.sorted_set import SortedSet
 from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import KeyExpiry, State, StateMachine
-
-BUCKET_SIZE_MAX = 1024
-"""A larger bucket is split, so that no change takes time in proportion to all keys."""
 
 _Item: TypeAlias = tuple[int, str]
 """An expiry time and its key. A plain tuple is the quickest to build and compare."""
 _time_of = itemgetter(0)
 _key_of = itemgetter(1)
-_last_item = itemgetter(-1)
-"""Returns the last item of a bucket."""
 
 
 @dataclass(slots=True)
@@ -34,48 +29,26 @@ class _DatabaseExpiries:
     """The expiry times of one database."""
 
     by_key: dict[str, int] = field(default_factory=dict)
-    buckets: list[list[_Item]] = field(default_factory=list)
-    """The sorted items, split into lists of which none is empty."""
+    in_order: SortedSet[_Item] = field(default_factory=SortedSet)
 
-    def build_buckets(self) -> None:
+    def sort(self) -> None:
         items = [(expiry, key) for key, expiry in self.by_key.items()]
         # Pairs compare slowly if many have the same time, as after a bulk load. Two stable sorts
         # give the same order.
         items.sort(key=_key_of)
         items.sort(key=_time_of)
-        self.buckets = [
-            items[start : start + BUCKET_SIZE_MAX]
-            for start in range(0, len(items), BUCKET_SIZE_MAX)
-        ]
+        self.in_order = SortedSet(items)
 
     def add(self, key: str, expiry: int) -> None:
         self.by_key[key] = expiry
-        item = expiry, key
-        buckets = self.buckets
-        if not buckets:
-            buckets.append([item])
-            return
-        if item > buckets[-1][0]:  # The usual case: it belongs in the last bucket.
-            position = len(buckets) - 1
-        else:
-            position = bisect_left(buckets, item, key=_last_item)
-        bucket = buckets[position]
-        insort(bucket, item)
-        if len(bucket) > BUCKET_SIZE_MAX:
-            middle = BUCKET_SIZE_MAX // 2
-            buckets[position : position + 1] = bucket[:middle], bucket[middle:]
+        self.in_order.add((expiry, key))
 
     def discard(self, key: str) -> None:
         if key in self.by_key:
-            item = self.by_key.pop(key), key
-            position = bisect_left(self.buckets, item, key=_last_item)
-            bucket = self.buckets[position]
-            del bucket[bisect_left(bucket, item)]
-            if not bucket:
-                del self.buckets[position]
+            self.in_order.discard((self.by_key.pop(key), key))
 
     def expired_by(self, time: int) -> Iterator[_Item]:
-        return takewhile(lambda item: _time_of(item) <= time, chain.from_iterable(self.buckets))
+        return takewhile(lambda item: _time_of(item) <= time, self.in_order)
 
 
 @dataclass(slots=True)
@@ -105,7 +78,7 @@ class ExpiryIndex:
             database, _ = split_qualified_key(key)
             index.databases[database].by_key[key] = expiry
         for expiries in index.databases.values():
-            expiries.build_buckets()
+            expiries.sort()
         index._record_times(keys=(), times={})  # This only finds the earliest expiry.
         return index
 
@@ -113,9 +86,7 @@ class ExpiryIndex:
         """Return a copy that another thread can update while this index is still being read."""
         databases = defaultdict[int, _DatabaseExpiries](_DatabaseExpiries)
         for number, expiries in self.databases.items():
-            by_key = expiries.by_key.copy()
-            buckets = [bucket.copy() for bucket in expiries.buckets]
-            databases[number] = _DatabaseExpiries(by_key, buckets)
+            databases[number] = _DatabaseExpiries(expiries.by_key.copy(), expiries.in_order.copy())
         return replace(
             self,
             databases=databases,
@@ -186,6 +157,6 @@ class ExpiryIndex:
                 expiries.add(key, expiry)
         # The first item of a database's first bucket is its earliest.
         earliest_items = [
-            expiries.buckets[0][0] for expiries in self.databases.values() if expiries.buckets
+            expiries.in_order.first for expiries in self.databases.values() if expiries.in_order
         ]
         self.earliest_time, self.earliest_key = min(earliest_items, default=(None, ""))

@@ -166,6 +166,10 @@ class LeaderHooks(RequestQueue):
         """Return the replicated clock's time for a read; by default, the newest link's time."""
         return self.snapshot.time
 
+    def keys_to_remove(self, count_max: int) -> list[str] | None:  # noqa: ARG002 - for a strategy
+        """Return the stored keys that have expired; None if unknown, or more than *count_max*."""
+        return None
+
     def _seconds_until_expiry(self) -> float:
         """Return the time until the next key expires; negative if its removal is overdue."""
         return inf

@@ -11,7 +11,6 @@ prefix, the right to that prefix is enough.
 Prefixes apply only in the databases that the user was given. Channels belong to no database.
 """
 
-import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -34,6 +33,7 @@ from multipaxos.machines.keyspace.databases import (
 from multipaxos.machines.keyspace.lock_revocation import SESSION_KEY_PREFIX
 from multipaxos.machines.state_machine import Command, CommandFailedError, StateMachine
 from multipaxos.machines.texts import bytes_of, from_python_string
+from multipaxos.machines.texts.patterns import fixed_start
 from multipaxos.trace import printable
 
 EVERY_KEY = ""
@@ -54,17 +54,9 @@ _SIMPLE_READ_FORMS = frozenset(
 )
 _name = itemgetter(0)
 _first_argument = itemgetter(1)
-_LITERAL = re.compile(r"(?:\\.|[^*?\[\\])*", re.DOTALL)
-
-
-def _before_wildcards(pattern: str) -> str:
-    match = _LITERAL.match(pattern)
-    escaped_prefix = match[0] if match else ""
-    return re.sub(r"\\(.)", r"\1", escaped_prefix, flags=re.DOTALL)
-
 
 PREFIX_EXTRACTORS: Mapping[str, Callable[[str], str]] = {
-    "pattern": _before_wildcards,
+    "pattern": fixed_start,
     "prefix": str,
     "channel": str,
 }

@@ -15,6 +15,8 @@ T = TypeVar("T")
 
 SLICE_SECONDS = 0.003
 """How long a job runs before it is paused so that other work can be done."""
+GIVE_WAY_SECONDS = 0.02
+"""The pause between the slices of a less urgent job, which so gets about a sixth of the time."""
 JOBS_MAX = 4
 """
 The maximum number of jobs that take turns. Others wait without starting, so they use no memory.
@@ -25,7 +27,11 @@ class TimeSlicer:
     """Runs jobs round-robin, each for a few milliseconds per reactor iteration."""
 
     def __init__(
-        self, clock: Scheduler, jobs_max: int | None = None, iteration_seconds: float = 0
+        self,
+        clock: Scheduler,
+        jobs_max: int | None = None,
+        iteration_seconds: float = 0,
+        gives_way_to: "TimeSlicer | None" = None,
     ) -> None:
         """
         Run at most *jobs_max* jobs (by default JOBS_MAX) concurrently.
@@ -33,7 +39,10 @@ class TimeSlicer:
         Normally, only one job runs in each reactor iteration. But if that job ends, the next job
         may run in the same iteration, provided that less time than *iteration_seconds* has been
         used.
+
+        While *gives_way_to* has jobs, this slicer pauses between its slices.
         """
+        self._gives_way_to = gives_way_to
         self._clock = clock
         self._jobs_max = jobs_max or JOBS_MAX
         self._iteration_seconds = iteration_seconds
@@ -41,6 +50,11 @@ class TimeSlicer:
         """The jobs with their callbacks, in running order. Only the first *jobs_max* take turns."""
         self._is_scheduled = False
         """Whether the call that runs the next time slice is already scheduled."""
+
+    @property
+    def has_jobs(self) -> bool:
+        """Whether any job runs or waits."""
+        return bool(self._jobs)
 
     def begin(self, steps: Steps[T], on_done: Callable[[T], None]) -> Callable[[], None]:
         """
@@ -68,7 +82,8 @@ class TimeSlicer:
     def _schedule(self) -> None:
         if self._jobs and not self._is_scheduled:
             self._is_scheduled = True
-            self._clock.callLater(0, self._run_iteration)
+            gives_way = self._gives_way_to is not None and self._gives_way_to.has_jobs
+            self._clock.callLater(GIVE_WAY_SECONDS if gives_way else 0, self._run_iteration)
 
     def _run_iteration(self) -> None:
         self._is_scheduled = False

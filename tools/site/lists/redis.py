@@ -61,8 +61,8 @@ _GROUPS: Mapping[str, Sequence[ModuleType]] = {
 }
 """The modules that declare the commands of each group."""
 _EXTENSIONS = {
-    *("CAS", "EXPIRED", "FINGERPRINT", "GETPREFIX", "GETSTAMP"),
-    *("MFILL", "MPTTL", "PRESENT", "STAMP", "TIE"),
+    *("CAS", "COUNTPREFIX", "EXPIRED", "FINGERPRINT", "GETPREFIX", "GETSTAMP"),
+    *("KEYPAGE", "MFILL", "MPTTL", "PRESENT", "STAMP", "TIE"),
     *locks.COMMANDS,
     *multipaxos_commands.COMMANDS,
 }

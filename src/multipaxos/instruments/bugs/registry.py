@@ -25,6 +25,7 @@ TOPICS = {
         "consumer_groups",
         "proxy",
         "slow_commands",
+        "listings",
     ),
 }
 """The modules that declare bugs."""

@@ -22,6 +22,7 @@ FIRST_SEED_BY_BUG = {
     "hearing-is-health": 2,
     "held-keeps-its-place": 5,
     "idle-time-unrecorded": 6,
+    "index-keeps-expired": 4,
     "late-accept-unchecked": 26,
     "late-request-wins": 3,
     "lease-not-caught-up": 22,

@@ -2,10 +2,11 @@
 The commands that concern all keys of a database, such as KEYS, SCAN and FLUSHDB.
 
 Commands that visit the keys are generators that yield after each batch of keys, so that the server
-can serve other clients in between.
+can serve other clients in between. A *listing* is such a command for the keys with one prefix. It
+visits only those keys if the server passes it an index, a ``KeyOrder``.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from zlib import crc32
 
 from multipaxos.machines.declaring.command_parser import (
@@ -16,11 +17,12 @@ from multipaxos.machines.declaring.command_parser import (
 )
 from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.keyspace.databases import FLUSHALL
-from multipaxos.machines.keyspace.incremental_scan import KEYS_PER_STEP, Steps, sort_incrementally
+from multipaxos.machines.keyspace.incremental_scan import KEYS_PER_STEP, Steps
+from multipaxos.machines.keyspace.key_order import is_reservation
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import STRING
-from multipaxos.machines.state_machine import CommandFailedError, Result
-from multipaxos.machines.texts.patterns import escape_pattern
+from multipaxos.machines.state_machine import Command, CommandFailedError, Result
+from multipaxos.machines.texts.patterns import fixed_start, prefix_pattern
 from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, REPLY_TOO_LONG
 
 SCAN_COUNT_DEFAULT = 10
@@ -42,26 +44,6 @@ reads = COMMANDS.reads
 writes = COMMANDS.writes
 
 
-def _sort_keys(keyspace: Keyspace, batches: Iterable[list[str]]) -> Steps[tuple[str, ...]]:
-    """Return the keys in *batches*, in the order of their bytes."""
-    unsorted: list[str] = []
-    originals: dict[str, str] = {}
-    for batch in batches:
-        latin1_keys = keyspace.as_latin1(batch)  # One character per byte.
-        unsorted += latin1_keys
-        if latin1_keys is not batch:
-            originals.update(zip(latin1_keys, batch, strict=True))
-        yield
-    ordered = yield from sort_incrementally(unsorted)
-    if not originals:
-        return tuple(ordered)
-    for begin in range(0, len(ordered), KEYS_PER_STEP):
-        batch = ordered[begin : begin + KEYS_PER_STEP]
-        ordered[begin : begin + KEYS_PER_STEP] = map(originals.pop, batch, batch)
-        yield
-    return tuple(ordered)
-
-
 def _filter_by_type(
     keyspace: Keyspace, type_name: str, batches: Iterator[list[str]]
 ) -> Iterator[list[str]]:
@@ -74,7 +56,7 @@ def _filter_by_type(
 
 @reads("KEYS pattern")
 def _keys(keyspace: Keyspace, pattern: str) -> Steps[Result]:
-    return (yield from _sort_keys(keyspace, keyspace.matching_keys(pattern)))
+    return (yield from keyspace.sort_keys(keyspace.matching_keys(pattern)))
 
 
 @reads("GETPREFIX prefix")
@@ -84,12 +66,53 @@ def _get_prefix(keyspace: Keyspace, prefix: str) -> Steps[Result]:
 
     The keys are sorted.
     """
+    batches = keyspace.matching_keys(_pattern_of(keyspace, prefix))
+    key_names = yield from keyspace.sort_keys(_filter_by_type(keyspace, STRING, batches))
+    return (yield from _with_values(keyspace, key_names))
+
+
+@reads("COUNTPREFIX prefix", is_local=True)
+def _count_prefix(keyspace: Keyspace, prefix: str) -> Steps[Result]:
+    """Return how many keys begin with *prefix*, without the reservations of atomic functions."""
+    return (yield from keyspace.count_keys(_pattern_of(keyspace, prefix)))
+
+
+@reads(
+    "KEYPAGE pattern count [AFTER last] [REV] [WITHVALUES]",
+    converters={"count": int_at_least(1, "ERR count should be greater than 0")},
+    is_local=True,
+)
+def _key_page(
+    keyspace: Keyspace,
+    pattern: str,
+    count: int,
+    after: str | None = None,
+    reverse: str | None = None,
+    with_values: str | None = None,
+) -> Steps[Result]:
+    """
+    Return the first *count* keys that match *pattern* and follow *after*, in order.
+
+    With *with_values*, return a dict's items: each key that holds a string, followed by its value.
+    """
+
+    def accepts(key: str) -> bool:
+        return not with_values or (keyspace.type_name(key) == STRING and not is_reservation(key))
+
+    page = yield from keyspace.key_page(
+        pattern, count, after=after, reverse=bool(reverse), accepts=accepts
+    )
+    return (yield from _with_values(keyspace, page)) if with_values else tuple(page)
+
+
+def _pattern_of(keyspace: Keyspace, prefix: str) -> str:
     # The escaped form has a special character for each byte that is not valid UTF-8. A prefix that
     # is longer than any key can be cut short, because no key matches it either way.
     escaped_prefix = keyspace.features.as_escaped(prefix)[: KEY_CHARACTERS_MAX + 1]
-    pattern = escape_pattern(escaped_prefix) + "*"
-    batches = keyspace.matching_keys(keyspace.features.from_escaped(pattern))
-    key_names = yield from _sort_keys(keyspace, _filter_by_type(keyspace, STRING, batches))
+    return keyspace.features.from_escaped(prefix_pattern(escaped_prefix))
+
+
+def _with_values(keyspace: Keyspace, key_names: Sequence[str]) -> Steps[Result]:
     reply: list[str] = []
     characters_left = REPLY_CHARACTERS_MAX
     for begin in range(0, len(key_names), KEYS_PER_STEP):
@@ -99,6 +122,17 @@ def _get_prefix(keyspace: Keyspace, prefix: str) -> Steps[Result]:
         characters_left -= sum(map(len, pairs))
         yield
     return tuple(reply) if characters_left >= 0 else REPLY_TOO_LONG
+
+
+def is_listing(command: Command) -> bool:
+    """Return whether *command* asks for a part of the keys, which an index finds quickly."""
+    match command:
+        case ("KEYS", pattern, *_):
+            return bool(fixed_start(pattern))
+        case ("GETPREFIX", prefix, *_):
+            return bool(prefix)
+        case _:
+            return command[0] in ("COUNTPREFIX", "KEYPAGE")
 
 
 def _parse_cursor(argument: str) -> int:
@@ -129,7 +163,7 @@ def _scan(
         type_name = type_name.lower() if type_name.isascii() else type_name
         batches = _filter_by_type(keyspace, type_name, batches)
     next_cursor = checksum_range.stop % CURSOR_COUNT
-    key_names = yield from _sort_keys(keyspace, batches)
+    key_names = yield from keyspace.sort_keys(batches)
     return str(next_cursor), key_names
 
 

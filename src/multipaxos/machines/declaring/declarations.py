@@ -88,6 +88,12 @@ class Declaration:
     Servers keep the results of writes in order to answer retries. For these commands they allow a
     kept result to be larger than usual, because the client could not read the value again.
     """
+    is_local: bool = False
+    """
+    Whether it is a listing that only runs at the server that is asked, and never in a link.
+
+    Such a command can be added without a new version of the machine, because no peer sees it.
+    """
     depends_on_time: bool = False
     """Whether its result depends on the time."""
     reply_shape: ReplyShape = PLAIN

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from math import inf
+from typing import NamedTuple
 
 from multipaxos.machines.execution.pipelined import (
     has_uniform_cost_limit,
@@ -21,6 +22,7 @@ from multipaxos.machines.keyspace.databases import (
     split_database,
 )
 from multipaxos.machines.keyspace.incremental_scan import ScanIndex, Steps
+from multipaxos.machines.keyspace.key_order import KeyOrder
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.pipelines import (
     READ_PIPELINE,
@@ -48,18 +50,22 @@ PATTERN_TOO_COMPLEX = Failure(
 )
 
 
+class Indexes(NamedTuple):
+    """The indexes that speed up a read, by the number of their database. None is required."""
+
+    for_scans: Mapping[int, ScanIndex] = {}
+    for_listings: Mapping[int, KeyOrder] = {}
+
+
 def read_incrementally(
     machine: KeyedMachine,
     state: State,
     read: Command,
-    scan_indexes: Mapping[int, ScanIndex],
+    indexes: Indexes,
     bytes_max: int | None = None,
 ) -> Steps[Result]:
     """
     Run *read*, a read-only command or pipeline, as a generator that pauses after each short step.
-
-    *scan_indexes* maps a database's number to an index of its keys, which speeds up SCAN. A
-    database need not have an index.
 
     Only a command that visits all keys can pause. If any other command is slow, the result is
     READ_TOO_SLOW. With *bytes_max*, the read may instead take any time, and that much memory.
@@ -79,13 +85,14 @@ def read_incrementally(
         else:
             keyspace.cost_max = inf
         try:
-            result = yield from _run_command(machine, keyspace, command, scan_indexes)
+            result = yield from _run_command(machine, keyspace, command, indexes)
         except TooCostlyError:
             return READ_TOO_SLOW if must_be_quick else TOO_MUCH_TO_READ
         except Exception as error:  # noqa: BLE001 - a bug must not stop the server
             result = report_bug(error)
         results.append(result)
         keyspace.select(0)  # Back to the default database.
+        keyspace.scan_index = keyspace.key_order = None
         # Of the memory that the command has used, only its result is still alive.
         retained_bytes = memory_before + result_memory_bytes(result)
         keyspace.memory_bytes = min(keyspace.memory_bytes, retained_bytes)
@@ -98,7 +105,7 @@ def _run_command(
     machine: KeyedMachine,
     keyspace: Keyspace,
     command: Command,
-    scan_indexes: Mapping[int, ScanIndex],
+    indexes: Indexes,
 ) -> Steps[Result]:
     declaration = machine.commands.get(command[0])
     if declaration is None or not declaration.scans_keys or machine.refusal(command) is not None:
@@ -108,6 +115,7 @@ def _run_command(
         return PATTERN_TOO_COMPLEX
     stripped, database = split_database(command) if supports_databases(machine) else (command, 0)
     keyspace.select(database)
-    keyspace.scan_index = scan_indexes.get(database)
+    keyspace.scan_index = indexes.for_scans.get(database)
+    keyspace.key_order = indexes.for_listings.get(database)
     result: Result = yield from declaration.function(keyspace, *declaration.syntax.parse(stripped))
     return result

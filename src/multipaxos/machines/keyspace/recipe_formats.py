@@ -1,5 +1,5 @@
 """
-The formats of our locks, schedules and queues that the servers must know too.
+The formats of our locks, schedules, queues and dicts that the servers must know too.
 
 Both the servers and the library's recipes read and write these values only through this module.
 While a lock is held, its key has a value whose last field, ``hold``, is the unique id of the
@@ -50,6 +50,8 @@ QUEUE_WAKE_SUFFIX = "/#wake"
 """The suffix of the key that is set whenever an item of our library's queue is added or moved."""
 NEW_ITEM_PREFIX = "new "
 """The value of that key begins like this if the item is new."""
+RESERVATION_SUFFIX = ":multipaxos-claim"
+"""The suffix of the key with which an atomic function reserves a busy key. A dict hides it."""
 
 
 def wakeup_key(key: str, waiter: str) -> str:

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable
 from functools import lru_cache
+from operator import methodcaller
 
 PATTERN_CHARACTERS_MAX = 1024
 PATTERN_CACHE_SIZE = 128
@@ -15,6 +16,8 @@ Matches one token of a pattern: an escaped character, a class in brackets, or an
 If a bracket is never closed, the second group matches that bracket and everything after it.
 """
 _LITERAL = re.compile(r"\\?.", re.DOTALL)
+_FIXED_START = re.compile(r"(?:\\.|[^*?\[\\])*", re.DOTALL)
+_ESCAPED = re.compile(r"\\(.)", re.DOTALL)
 _CLASS_MEMBER = re.compile(r"\\.|.-[^\\]|.", re.DOTALL)
 
 
@@ -28,6 +31,9 @@ def matcher(pattern: str) -> Callable[[str], object]:
     """
     if pattern == "*":
         return lambda _: True
+    prefix = fixed_start(pattern)
+    if pattern == prefix_pattern(prefix):
+        return methodcaller("startswith", prefix)  # Compiling would take longer than a listing.
     first, *others = _split_at_stars(pattern)
     if not others:
         return re.compile(first, re.DOTALL).fullmatch
@@ -72,6 +78,23 @@ def escape_pattern(text: str) -> str:
     'why\\?'
     """
     return "".join(f"\\{character}" if character in "*?[]\\" else character for character in text)
+
+
+def prefix_pattern(prefix: str) -> str:
+    """Return the pattern that matches the keys that begin with *prefix*."""
+    return escape_pattern(prefix) + "*"
+
+
+def fixed_start(pattern: str) -> str:
+    """
+    Return the text before the first wildcard of *pattern*, with which all its matches begin.
+
+    >>> fixed_start("user:[0-9]*")
+    'user:'
+    """
+    match = _FIXED_START.match(pattern)
+    assert match is not None, "it also matches an empty string"
+    return _ESCAPED.sub(r"\1", match[0])
 
 
 def _tokenize(pattern: str) -> list[str]:

@@ -278,6 +278,10 @@ class ChangeLog:
         else:
             self._listeners[owner] = listener
 
+    def remove_key_listener(self, listener: KeyListener) -> None:
+        """Remove *listener* from :attr:`key_listeners`, if it is there."""
+        self.key_listeners = tuple(other for other in self.key_listeners if other != listener)
+
     def _defer(self, applied: AppliedCommands, keys: Iterable[str] | None) -> None:
         """
         Queue an applied link, so that its changes can be computed later.

@@ -78,6 +78,11 @@ class KeyRemoval(ChainClock):
             return now
         return max(link_time, next_expiry - 1)
 
+    @override
+    def keys_to_remove(self, count_max: int) -> list[str] | None:
+        keys = self._expiries.expired_keys(self.time_to_read_at(), count_max + 1)
+        return keys if len(keys) <= count_max else None
+
     def time_unless_expired(self) -> int | None:
         """Return the current time; None if a key has expired that no link has removed yet."""
         now = self.snapshot.time + self._elapsed_microseconds()

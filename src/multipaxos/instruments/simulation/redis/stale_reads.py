@@ -26,6 +26,8 @@ from multipaxos.machines.keyspace.entries import as_entries
 READS_OF_ALL_KEYS: tuple[tuple[str, Sequence[RawCommand]], ...] = (
     ("alone", [(b"KEYS", b"*")]),
     ("alone", [(b"SCAN", b"0", b"COUNT", b"200")]),
+    ("alone", [(b"KEYPAGE", b"*", b"200", b"REV")]),
+    ("alone", [(b"COUNTPREFIX", b"")]),
     ("backup", [BACKUP, NEXT_BACKUP_CHUNK]),
 )
 """Reads that take other code paths, as (operation kind, requests). "alone" is a single command."""

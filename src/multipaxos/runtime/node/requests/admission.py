@@ -38,11 +38,18 @@ from multipaxos.loop.worker_thread import in_thread
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.chunking import count_characters
 from multipaxos.machines.execution.pipelined import request_cost_limit
+from multipaxos.machines.keyed_machine import LOCAL_COMMANDS
 from multipaxos.machines.keyspace.cost import (
     COMMAND_MEMORY_BYTES_MAX,
     READ_TOO_SLOW,
 )
 from multipaxos.machines.keyspace.quota import MIB
+from multipaxos.machines.pipelines import (
+    PIPELINE_NAMES,
+    possible_command_names,
+    read_for_condition,
+    split_request,
+)
 from multipaxos.machines.requests import needs_link
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node.requests.admission_queue import AdmissionQueue
@@ -79,6 +86,9 @@ WRITE_EXCEEDS_MEMORY = Refused(
     reason="this write needs more memory than this server has: do it in parts"
 )
 TOO_MANY_ABANDONED = busy_refusal("too many large requests are already waiting")
+NOT_IN_A_LINK = Refused(
+    reason=f"{' and '.join(sorted(LOCAL_COMMANDS))} cannot be part of a transaction: use KEYS"
+)
 PIPELINE_MUST_BE_SPLIT = Refused(reason="these commands cost too much to share a request")
 """
 The refusal of a pipeline that should be split.
@@ -150,6 +160,9 @@ class Admission:
             return
         if command[0] in MAY_BE_LOCAL and self._costly_reads.must_run_locally(command):
             self._read_locally(request_id, command, is_quick=False)
+            return
+        if command[0] in PIPELINE_NAMES and self._has_local_command(command):
+            self._on_outcome(request_id, PIPELINE_MUST_BE_SPLIT if is_divisible else NOT_IN_A_LINK)
             return
         is_read = self._replica.machine.is_read(command)
         if self.peer_commands and not self._check_peers_support(request, is_divisible=is_divisible):
@@ -319,6 +332,15 @@ class Admission:
         self._running[request_id] = self._costly_reads.begin(read, on_outcome, is_quick=is_quick)
 
     # -- refusing requests -------------------------------------------------------------------------
+
+    def _has_local_command(self, pipeline: Command) -> bool:
+        """Return whether *pipeline* has a command that must not enter a link."""
+        if LOCAL_COMMANDS.isdisjoint(possible_command_names(pipeline)):
+            return False
+        conditions, commands = split_request(pipeline)
+        reads = filter(None, map(read_for_condition, conditions))
+        names = {command[0] for command in (*reads, *commands)}
+        return self._replica.machine.is_built_in and not LOCAL_COMMANDS.isdisjoint(names)
 
     def _check_peers_support(self, request: Request, *, is_divisible: bool) -> bool:
         """Return whether the peers are known to support *request*. If not, refuse or defer it."""

@@ -18,9 +18,10 @@ from multipaxos.loop.time_slices import TimeSlicer
 from multipaxos.loop.worker_thread import in_thread
 from multipaxos.machines import pipelines
 from multipaxos.machines.chunking import CHUNK_ITEMS
+from multipaxos.machines.commands.all_keys import is_listing
 from multipaxos.machines.commands.stream_info import reports_stream_idle_times
 from multipaxos.machines.declaring.declarations import run_to_completion
-from multipaxos.machines.execution.incremental_reads import read_incrementally
+from multipaxos.machines.execution.incremental_reads import Indexes, read_incrementally
 from multipaxos.machines.execution.pipelined import unwrap_machine, with_read_cost_limit
 from multipaxos.machines.keyed_machine import EXPENSIVE_COMMANDS, SCANNING_COMMANDS, KeyedMachine
 from multipaxos.machines.keyspace.cost import READ_TOO_SLOW
@@ -32,6 +33,7 @@ from multipaxos.machines.keyspace.databases import (
 from multipaxos.machines.keyspace.incremental_scan import ScanIndex, Steps
 from multipaxos.machines.state_machine import Command, Result, apply_safely
 from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.requests.key_orders import KeyOrders
 from multipaxos.system.memory import READ_MEMORY_FRACTION, memory_limit_bytes
 
 MAY_BE_LOCAL = SCANNING_COMMANDS | {pipelines.READ_PIPELINE, pipelines.PRESENT}
@@ -71,6 +73,7 @@ class CostlyReads:
         time_slicer: TimeSlicer,
         clock: Scheduler,
         change_log: ChangeLog,
+        key_orders: KeyOrders,
     ) -> None:
         """
         Prepare to read from the state of *replica*.
@@ -91,6 +94,7 @@ class CostlyReads:
         self._bytes_max = int(READ_MEMORY_FRACTION * memory_limit_bytes())
         self._clock = clock
         self._change_log = change_log
+        self._key_orders = key_orders
         self._scan_orders: dict[int, ScanIndex] = {}
         """The order of the keys in each database that is being scanned."""
         self._drop_timer = Timeout()
@@ -167,7 +171,7 @@ class CostlyReads:
         """
         Read from the local state, however stale it is, and yield between steps of the work.
 
-        The state is the one at the time when the generator is first advanced.
+        The state is no older than the one at the time when the generator is first advanced.
         """
         outcome = yield from self._read_in_steps(command, None)
         if outcome.result == READ_TOO_SLOW:
@@ -177,6 +181,13 @@ class CostlyReads:
     def _read_in_steps(self, command: Command, bytes_max: int | None) -> Steps[Chosen]:
         """Read with a cost limit, or with only a memory limit if *bytes_max* is given."""
         replica = self._replica
+        commands = pipelines.commands_of(command)
+        listings = filter(is_listing, commands) if replica.machine.is_built_in else ()
+        listed_databases = {split_database(listing)[1] for listing in listings}
+        indexes = Indexes()
+        if listed_databases:
+            key_orders = yield from self._key_orders.current(listed_databases)
+            indexes = Indexes(for_listings=key_orders)
         state = replica.snapshot.value
         link = replica.instance - 1
         outer_machine = with_read_cost_limit(replica.machine, replica.time_to_read_at())
@@ -185,10 +196,9 @@ class CostlyReads:
             # A state machine without keys cannot read incrementally.
             _, result = apply_safely(replica.machine, state, command)
             return Chosen(link=link, result=result)
-        commands = pipelines.commands_of(command)
         names = {subcommand[0] for subcommand in commands}
         if bytes_max is not None:
-            steps = read_incrementally(machine, state, command, {}, bytes_max)
+            steps = read_incrementally(machine, state, command, indexes, bytes_max)
             get_result = yield from in_thread(partial(self._finish_exclusively, steps))
             result = get_result()
         elif SCANNING_COMMANDS.isdisjoint(names):
@@ -202,9 +212,10 @@ class CostlyReads:
             orders = {
                 database: self._cached_scan_order(state, database) for database in scanned_databases
             }
-            result = yield from read_incrementally(machine, state, command, orders)
+            indexes = indexes._replace(for_scans=orders)
+            result = yield from read_incrementally(machine, state, command, indexes)
         else:  # A costly command cannot be paused, so it needs a thread.
-            steps = read_incrementally(machine, state, command, {})
+            steps = read_incrementally(machine, state, command, indexes)
             get_result = yield from in_thread(partial(run_to_completion, steps))
             result = get_result()
         return Chosen(link=link, result=result)
@@ -214,8 +225,9 @@ class CostlyReads:
             return run_to_completion(steps)
 
     def close(self) -> None:
-        """Drop the cached order of the keys."""
+        """Drop the cached orders of the keys."""
         self._drop_scan_orders()
+        self._key_orders.close()
 
     def _cached_scan_order(self, state: Any, database: int) -> ScanIndex:
         self._drop_timer.set(self._clock, SCAN_ORDER_CACHE_SECONDS, self._drop_scan_orders)
@@ -236,9 +248,6 @@ class CostlyReads:
             self._drop_scan_orders()
 
     def _drop_scan_orders(self) -> None:
-        log = self._change_log
         self._scan_orders = {}
-        log.key_listeners = tuple(
-            listener for listener in log.key_listeners if listener != self._add_keys
-        )
+        self._change_log.remove_key_listener(self._add_keys)
         self._drop_timer.cancel()

@@ -19,6 +19,7 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.requests.admission import Admission
 from multipaxos.runtime.node.requests.costly_reads import READ_BARRIER, CostlyReads
+from multipaxos.runtime.node.requests.key_orders import KeyOrders
 from multipaxos.runtime.node.requests.old_versions import why_version_unserved, works_at_any_version
 from multipaxos.runtime.node.requests.timestamps import refresh_timestamp
 from multipaxos.runtime.node.requests.write_throttle import WriteThrottle
@@ -82,7 +83,11 @@ class ServerRequests:
         A barrier is an empty read. It completes once this server has applied every write that was
         acknowledged before the barrier was submitted.
         """
-        self.costly_reads = CostlyReads(replica, self.after_barrier, time_slicer, clock, change_log)
+        index_slicer = TimeSlicer(clock, gives_way_to=time_slicer)
+        self.key_orders = KeyOrders(replica, index_slicer, change_log)
+        self.costly_reads = CostlyReads(
+            replica, self.after_barrier, time_slicer, clock, change_log, self.key_orders
+        )
         self.admission = Admission(
             replica,
             self.costly_reads,

@@ -47,7 +47,7 @@ from multipaxos.machines.commands import (
 from multipaxos.machines.commands.waits import BLOCKING_COMMANDS, parse_wait
 from multipaxos.machines.declaring.command_parser import SEED_KEYWORD, CommandParser
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.keyed_machine import COMMANDS, LOCAL_COMMANDS
 from multipaxos.machines.keyspace.databases import database_entries
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.injected_arguments import InjectedArguments, inject_arguments
@@ -448,7 +448,7 @@ class _OperationGenerator(RedisCommandGenerator):
         read = (b"GET", key)
         script = rng.choice(scripts.SCRIPTS)
         in_script = b"EVAL", script.source, *scripts.eval_arguments([read])
-        in_transaction: list[RawCommand] = [(b"MULTI",), read, self.command(), (b"EXEC",)]
+        in_transaction: list[RawCommand] = [(b"MULTI",), read, self._queued_command(), (b"EXEC",)]
         variants: list[list[RawCommand]] = [[read], [in_script], [in_script], in_transaction]
         return [[(b"PSETEX", key, milliseconds, b"1")], *[rng.choice(variants)] * 5]
 
@@ -460,10 +460,17 @@ class _OperationGenerator(RedisCommandGenerator):
         # As Redis' manual advises, a script in a transaction uses EVAL, never EVALSHA.
         count = self.rng.choice((1, 2, 3))
         steps = [
-            self._maybe_script_or_echo(evalsha_probability=0) or self.command()
+            self._maybe_script_or_echo(evalsha_probability=0) or self._queued_command()
             for _ in range(count)
         ]
         return [(b"MULTI",), *steps, (b"EXEC",)]
+
+    def _queued_command(self) -> RawCommand:
+        """Return a random command that a transaction may have."""
+        while True:
+            command = self.command()
+            if command[0].decode() not in LOCAL_COMMANDS:
+                return command
 
     def _maybe_script_or_echo(self, evalsha_probability: float = 0.5) -> RawCommand | None:
         """Occasionally return a Lua script or an ECHO. Otherwise return None."""

@@ -191,6 +191,8 @@ ARGUMENT_CHOICES: dict[str, Sequence[bytes]] = {
         b"*w==",
     ),
     "prefix": (b"", b"q", b"q/", b"a", b"\xc3", BASE64_PREFIX_BYTES, BASE64_PREFIX_BYTES + b"Q"),
+    "KEYPAGE last": KEYS,
+    "KEYPAGE count": (b"1", b"2", b"5", b"200", b"0"),
     "database": (b"0", b"0", b"1", b"1", b"15", b"16"),
     "cursor": (b"0",),
     "timeout": (b"0.001", b"0.001", b".001", b"1e-3", b"-1"),

@@ -28,7 +28,7 @@ THRESHOLDS: Mapping[str, tuple[float, ...]] = {
     "thresholds.INLINE_SECONDS_MAX": (-1,),
     "thresholds.SUBMIT_BATCH_MAX": (1, 3),
     "chain.evaluation.EVALUATED_MAX": (1, 2),
-    "chain.expiry_index.BUCKET_SIZE_MAX": (2,),
+    "machines.keyspace.sorted_set.LEAF_ITEMS_MAX": (2,),
     "chain.watches.RECENT_KEYS_MAX": (4, 50),
     "chain.watches.WATCHED_KEYS_MAX": (1, 4),
     "chain.slow_links.DEFERRED_MESSAGES_MAX": (1, 3),
