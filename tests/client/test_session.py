@@ -369,6 +369,14 @@ def test_keys_gets_a_longer_attempt_timeout(harness: Harness) -> None:
     assert harness.cluster.servers[B].received == []
 
 
+def test_keys_leaves_a_server_that_is_frozen(harness: Harness) -> None:
+    harness.execute("SET", "x")
+    harness.cluster.servers[A].is_hung = True
+
+    assert isinstance(harness.execute("KEYS", "*"), Chosen)
+    assert harness.cluster.servers[B].received[-1][1] == "PROPOSE"
+
+
 def test_a_slow_cluster_gets_more_time_in_each_round(harness: Harness) -> None:
     for server in harness.cluster.servers.values():
         server.scripted_replies.extend([HANG] * 2)
