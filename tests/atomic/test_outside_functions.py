@@ -179,6 +179,10 @@ def test_a_missing_key_in_a_template_calls_no_method_that_deletes(bans):
     assert "eve" in bans
 
 
+def test_a_missing_key_in_a_template_shows_no_page_of_other_items(bans):
+    assert render_with_django("{{ bans.page }}{{ bans.apage }}", bans=bans) == ""
+
+
 def test_python_code_that_a_template_calls_cannot_lose_a_change(bans):
     with pytest.raises(RuntimeError, match="changed in place"):
         render_with_django("{{ ban }}", ban=lambda: bans["eve"].append("fraud"))
@@ -328,7 +332,7 @@ def test_a_call_that_could_not_be_awaited_is_refused():
     async def main():
         with pytest.raises(TypeError, match=r"await d\.aset"):
             counts["n"] = 1
-        with pytest.raises(TypeError, match="aget and aset"):
+        with pytest.raises(TypeError, match="aget, aset and apage"):
             counts.set("n", 1)
         with pytest.raises(TypeError, match="cannot await"):
             await store.atomic(lambda: counts.aset("n", 1))()

@@ -1,12 +1,10 @@
 """
 Tests when an atomic function reads, backs off, reserves its keys and times out.
 
-Concurrent asyncio calls are batched into one commit, while threads queue for a contended key.
+Concurrent asyncio calls are batched into one commit. For threads, see test_shared_by_threads.py.
 """
 
 import asyncio
-import threading
-from collections import deque
 from collections.abc import Callable
 from itertools import count, pairwise
 from typing import Any
@@ -36,6 +34,7 @@ from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.objects.atomic import requests
 from multipaxos.objects.atomic.attempt import BufferedWrite
 from multipaxos.objects.atomic.requests import reservation_key
+from multipaxos.objects.listings import AllItems
 
 
 def max_backoff_store(latency_seconds: float = LATENCY_SECONDS) -> SimulatedStore:
@@ -302,27 +301,11 @@ def test_a_call_without_permission_to_read_reservations_still_commits() -> None:
     run_in_virtual_time(main())
 
 
-def test_a_thread_queues_for_a_key_only_until_its_timeout(store: Store) -> None:
-    runner = store._atomic_runner  # noqa: SLF001 - to set its clock and its queues
-    add = atomic_incrementer(store)
-    ticks = iter([10_000, 10_000 + 0.9 * store.timeout_seconds])
-    runner._now = lambda: next(ticks)  # noqa: SLF001
-    runner._queues["n"] = deque([holder := threading.Event()])  # noqa: SLF001
-    waits = []
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(threading.Event, "wait", lambda _, seconds: waits.append(seconds))
-        with pytest.raises(RefusedError, match="other threads were using 'n'"):
-            add("n")
-
-    assert (waits, [*runner._queues["n"]], holder.is_set()) == ([0], [holder], True)  # noqa: SLF001
-
-
 def test_a_thread_queues_for_a_key_after_a_conflict_on_it(
     store: Store, cluster: SocketCluster
 ) -> None:
     """The second attempt reveals which key changed, so the thread queues before the third."""
-    queues = store._atomic_runner._queues  # noqa: SLF001 - no public access
+    queues = store._atomic_runner._lines  # noqa: SLF001 - no public access
     competing_values = iter("12")
     seen = []
 
@@ -347,14 +330,14 @@ def test_a_read_mixes_keys_and_listings_and_names_what_is_no_json() -> None:
         async def fail(_: Command) -> Any:
             return (Failure("ERR too costly"),)
 
-        snapshot = await requests.read_snapshot(send, ["c", "d"], ("a/", "b/"))
+        snapshot = await requests.read_snapshot(send, ["c", "d"], [AllItems("a/"), AllItems("b/")])
         assert snapshot.json_by_key == {"a/1": "1", "b/1": "2", "c": "3", "d": None}
         with pytest.raises(CommandError, match=r"see 'list'$"):
             await requests.read_snapshot(send, ["c", "list"], ())
         with pytest.raises(CommandError, match=r"see '3' or .* or 'list'$"):
             await requests.read_snapshot(send, [*map(str, range(12)), "list"], ())
         with pytest.raises(CommandError, match=r"^too costly"):
-            await requests.read_snapshot(fail, [], ("a/",))
+            await requests.read_snapshot(fail, [], [AllItems("a/")])
 
     run_in_virtual_time(main())
 
@@ -440,22 +423,6 @@ def test_a_call_that_needs_no_key_or_only_a_listing_is_not_batched() -> None:
         assert (request_letters(store), store._atomic_runner._worker) == ("rr", None)  # noqa: SLF001 - its task
 
     run_in_virtual_time(main())
-
-
-def test_the_thread_that_has_queued_longest_goes_next(store: Store, cluster: SocketCluster) -> None:
-    queues = store._atomic_runner._queues  # noqa: SLF001 - no public access
-    competing_values = iter("12")
-    waiting = [threading.Event(), threading.Event()]
-
-    def competing_write() -> None:
-        if value := next(competing_values, None):
-            cluster.run_as_other_client("SET", "n", value)
-        else:
-            queues["n"] += waiting
-
-    atomic_incrementer(store)("n", competing_write)
-
-    assert [event.is_set() for event in waiting] == [True, False]
 
 
 def test_a_batch_is_not_committed_if_one_of_its_calls_has_timed_out() -> None:

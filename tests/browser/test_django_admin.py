@@ -105,6 +105,11 @@ def test_only_a_superuser_sees_the_cluster_even_while_a_voter_is_frozen(machine)
         assert driver.find_element(By.LINK_TEXT, "Cluster").get_attribute("href") == page
         wait_for("as the master", "30 2 * * * in Europe/Paris", "64.0 MiB")
 
+        # Another process has made the queues.
+        driver.find_element(By.LINK_TEXT, "Search all keys for other queues").click()
+        poll_until(lambda: driver.current_url != page)
+        page = driver.current_url
+
         os.kill(machine.server_pid("c"), signal.SIGSTOP)
         wait_for(
             "does not answer",

@@ -87,7 +87,8 @@ Call = Callable[[StubStore], object]
         (lambda store: store.set_many({"a": "1", "b": "2"}), "MSET a 1 b 2"),
         (lambda store: store.get_many("a", "b"), "MGET a b"),
         (lambda store: store.keys("a*"), "KEYS a*"),
-        (lambda store: list(store.scan("a*")), "SCAN 0 MATCH a* COUNT 100"),
+        (lambda store: list(store.scan("a*")), "KEYPAGE a* 1000"),
+        (lambda store: list(store.scan("*a")), "SCAN 0 MATCH *a COUNT 100"),
         (lambda store: store.size(), "DBSIZE"),
     ],
 )

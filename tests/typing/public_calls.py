@@ -32,6 +32,7 @@ def blocking_calls(store: Store, server: BlockingReplicatedValue) -> None:
     assert_type(store.keys(b"user:*"), list[bytes])
     assert_type(store.scan("user:*"), Iterator[str])
     assert_type(ReplicatedDict(store, "seats/", type=int).get("a"), int | None)
+    assert_type(ReplicatedDict(store, "seats/", type=int).page("a", limit=20), dict[str, int])
     assert_type(Queue(store, key="jobs").put("text"), int)
     Lock(store, key="job").store.set("key", "value")
     ReplicatedDict(store, "seats/").store.close()

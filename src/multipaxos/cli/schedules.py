@@ -12,7 +12,7 @@ from multipaxos.cli.framework.entry_point import EXIT_FAILED
 from multipaxos.cli.framework.output import format_local_time, table_lines
 from multipaxos.client.transport.backend import run_blocking
 from multipaxos.machines.keyspace.recipe_formats import LAST_RUN_SUFFIX
-from multipaxos.machines.texts.patterns import escape_pattern
+from multipaxos.machines.texts.patterns import prefix_pattern
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
 from multipaxos.recipes.scheduling.status import UNKNOWN, RunStatus, ScheduleStatus, read_schedules
 from multipaxos.stores.store import Store
@@ -68,7 +68,7 @@ def _problems(statuses: Sequence[ScheduleStatus], prefix: str) -> Iterator[str]:
 
 
 def _find_keys(store: Store, prefix: str) -> list[str]:
-    record_keys = store.keys(f"{escape_pattern(prefix)}*{LAST_RUN_SUFFIX}")
+    record_keys = store.keys(prefix_pattern(prefix) + LAST_RUN_SUFFIX)
     return sorted(key.removesuffix(LAST_RUN_SUFFIX) for key in record_keys)
 
 

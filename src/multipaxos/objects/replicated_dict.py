@@ -15,21 +15,30 @@ from collections.abc import (
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from itertools import islice
 from random import Random
 from typing import Any, Generic, overload
 
 from typing_extensions import TypeVar, override
 
 from multipaxos.client.calls import to_ttl_ms
-from multipaxos.machines.texts.patterns import escape_pattern
+from multipaxos.client.transport.backend import run_blocking
+from multipaxos.machines.keyspace.entries import INTEGER_MAX
+from multipaxos.machines.keyspace.recipe_formats import RESERVATION_SUFFIX
+from multipaxos.machines.state_machine import Command
 from multipaxos.objects.atomic.attempt import Attempt, current_attempt
-from multipaxos.objects.atomic.requests import RESERVATION_SUFFIX
 from multipaxos.objects.codecs.introspection import find_mutable_part, reachable_objects
 from multipaxos.objects.codecs.origin_registry import ORIGIN_REGISTRY
 from multipaxos.objects.codecs.typed import TypedCodec
 from multipaxos.objects.codecs.untyped import Codec
 from multipaxos.objects.key_owners import register_dict
+from multipaxos.objects.listings import (
+    Count,
+    Page,
+    list_keys,
+    read_count,
+    read_page,
+    visible_keys,
+)
 from multipaxos.objects.loopless import FinishedCoroutine, is_loop_running
 from multipaxos.objects.store_protocol import BlockingStoreProtocol, StoreProtocol, is_async_store
 from multipaxos.objects.templates import is_read_by_template
@@ -39,6 +48,8 @@ D = TypeVar("D")
 
 EXPIRY_SECONDS_MAX = 10**10
 """About 300 years. A TTL that is too long for the servers would fail only one write of a commit."""
+POPITEM_CANDIDATES = 32
+"""How many items ``popitem`` chooses from, once another caller has taken the first."""
 
 _MISSING: Any = object()
 
@@ -53,14 +64,14 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     Spell out a union for mypy too, as in ``ReplicatedDict[int | None]``.
 
     Within an atomic function (a transaction under ``@store.atomic``), it behaves like an ordinary
-    dict, and a change in place is written too. With an asyncio store, only :meth:`aget` and
-    :meth:`aset` work outside such a function.
+    dict, and a change in place is written too. With an asyncio store, only :meth:`aget`,
+    :meth:`aset` and :meth:`apage` work outside such a function.
 
     Elsewhere each operation is a request, and raises the store's errors. Use the dict as a cache
     there, with :meth:`get` and :meth:`set`. ``d[key] = value`` raises TypeError, because
     ``d[key] += 1`` could lose an update. A change in place would be lost too, so ``d[key]``,
     ``setdefault``, ``values`` and ``items`` raise RuntimeError for a value that can be changed,
-    except in a template. ``get``, ``get_many``, ``pop`` and ``copy`` return copies.
+    except in a template. ``get``, ``get_many``, ``pop``, ``page`` and ``copy`` return copies.
 
     In the examples, ``dictionary`` is a store: a client that is connected to a key-value cluster.
 
@@ -171,17 +182,15 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         if attempt:
             full_keys = attempt.list_keys(self.prefix)
         else:
-            full_keys = self._store.keys(escape_pattern(self.prefix) + "*")
-        # Hide the temporary keys with which atomic functions reserve contended keys.
-        return (
-            key.removeprefix(self.prefix)
-            for key in full_keys
-            if not key.endswith(RESERVATION_SUFFIX)
-        )
+            full_keys = run_blocking(list_keys(self._send, self.prefix))
+        return (key.removeprefix(self.prefix) for key in visible_keys(full_keys))
 
     @override
     def __len__(self) -> int:
-        return sum(1 for _ in self)
+        count = Count(self.prefix)
+        if attempt := self._current_attempt():
+            return int(attempt.result_of(count))
+        return run_blocking(read_count(self._send, count))
 
     @override
     def __eq__(self, other: object) -> bool:
@@ -294,6 +303,52 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
             return {key: self[key] for key in self}
         return self._decode_all(self._store.get_prefix(self.prefix))
 
+    def page(
+        self,
+        prefix: str = "",
+        after: str | None = None,
+        limit: int = 100,
+        reverse: bool = False,  # noqa: FBT001, FBT002 - as in sorted()
+    ) -> dict[str, V]:
+        """
+        Return up to *limit* items whose keys begin with *prefix*, as they were at one moment.
+
+        The result is an ordinary dict of copies, in the order of the keys' UTF-8 bytes, which is
+        the order of ``sorted``. With *reverse*, the highest key comes first. For the next page,
+        pass the last key of this page as *after*. A page with fewer items than *limit* is the last.
+
+        >>> orders = ReplicatedDict(dictionary, "orders/", type=int)
+        >>> orders.update({"ann/01": 5, "ann/02": 7, "ann/03": 9, "bob/01": 4})
+        >>> orders.page("ann/", limit=2, reverse=True)
+        {'ann/03': 9, 'ann/02': 7}
+        >>> orders.page("ann/", after="ann/02", limit=2, reverse=True)
+        {'ann/01': 5}
+        """
+        page = self._page(prefix, after, limit, reverse=reverse)
+        if attempt := self._current_attempt():
+            keys = (key.removeprefix(self.prefix) for key in attempt.result_of(page))
+            return {key: self[key] for key in keys}
+        return self._decode_all(run_blocking(read_page(self._send, page)))
+
+    def apage(
+        self,
+        prefix: str = "",
+        after: str | None = None,
+        limit: int = 100,
+        reverse: bool = False,  # noqa: FBT001, FBT002 - as in sorted()
+    ) -> Coroutine[Any, Any, dict[str, V]]:
+        """Return the same as :meth:`page`. Await it, under asyncio."""
+        page = self._page(prefix, after, limit, reverse=reverse)
+        self._refuse_await_in_atomic_function()
+
+        def send(command: Command) -> Coroutine[Any, Any, Any]:
+            return self._await(partial(self._store.call, *command))
+
+        async def read() -> dict[str, V]:
+            return self._decode_all(await read_page(send, page))
+
+        return read()
+
     @override
     def keys(self) -> KeysView[str]:
         """Return a view of the keys. An atomic function may return it."""
@@ -368,9 +423,14 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     @override
     def popitem(self) -> tuple[str, V]:
         """Remove and return some item; only one caller gets it."""
-        for key in _first_then_shuffled(iter(self)):
-            with suppress(KeyError):
-                return key, self.pop(key)
+        limit = 1
+        while keys := self._first_keys(limit):
+            # Callers who have collided on the first key try different keys next.
+            Random().shuffle(keys)
+            for key in keys:
+                with suppress(KeyError):
+                    return key, self.pop(key)
+            limit = POPITEM_CANDIDATES
         raise KeyError("the dict is empty")
 
     @override
@@ -382,11 +442,30 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     # A template calls the method that a missing key names, as in {{ labels.clear }}.
     clear.alters_data = popitem.alters_data = True  # type: ignore[attr-defined]
+    page.alters_data = apage.alters_data = True  # type: ignore[attr-defined]
 
     @property
     def _store(self) -> BlockingStoreProtocol:
         """:attr:`store`. Call its blocking methods only if ``_current_attempt`` has not raised."""
         return self.store  # type: ignore[no-any-return]
+
+    async def _send(self, command: Command) -> Any:
+        """Return the result of *command* from a blocking store. This never suspends."""
+        return self._store.call(*command)
+
+    def _page(self, prefix: str, after: str | None, limit: int, *, reverse: bool) -> Page:
+        if type(limit) is not int:
+            raise TypeError(f"the limit of a page is a whole number, not {limit!r}")
+        if limit < 1:
+            raise ValueError(f"the limit of a page is at least 1, not {limit}")
+        full_after = None if after is None else self._full_key(after)
+        return Page(self._full_key(prefix), full_after, min(limit, INTEGER_MAX), bool(reverse))
+
+    def _first_keys(self, limit: int) -> list[str]:
+        page = Page(self.prefix, limit=limit)
+        attempt = self._current_attempt()
+        keys = attempt.result_of(page) if attempt else run_blocking(read_page(self._send, page))
+        return [key.removeprefix(self.prefix) for key in keys]
 
     def _overwrite(self, items: dict[str, V], ttl_ms: str | None) -> Any:
         """Write *items* outside an atomic function. With an asyncio store, await the result."""
@@ -431,14 +510,14 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     def _refuse_await_in_atomic_function(self) -> None:
         if current_attempt(self._store):
-            raise TypeError("an atomic function cannot await: use get and set")
+            raise TypeError("an atomic function cannot await: use get, set and page")
 
     async def _await(self, call_store: Callable[[], Any]) -> Any:
         """Return the result of *call_store*, without blocking the event loop."""
         import asyncio  # noqa: PLC0415 - blocking programs need not import it
 
         if not (is_loop_running() and asyncio.current_task()):
-            raise TypeError("aget and aset need asyncio: use a function under @store.atomic")
+            raise TypeError("aget, aset and apage need asyncio: use a function under @store.atomic")
         if self._is_async:
             return await call_store()
         return await asyncio.to_thread(call_store)
@@ -448,8 +527,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         attempt = current_attempt(self._store)
         if attempt is None and self._is_async:
             raise TypeError(
-                "with an asyncio store, await the dict's aget and aset, or use the dict in a "
-                "function under @store.atomic"
+                "with an asyncio store, await the dict's aget, aset and apage, or use the dict in "
+                "a function under @store.atomic"
             )
         return attempt
 
@@ -465,14 +544,6 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
                 f"the key {key!r} is reserved, since it ends with {RESERVATION_SUFFIX!r}"
             )
         return full_key
-
-
-def _first_then_shuffled(keys: Iterator[str]) -> Iterator[str]:
-    """Yield *keys* so that callers who have collided on the first key try different keys next."""
-    yield from islice(keys, 1)
-    other_keys = [*keys]
-    Random().shuffle(other_keys)
-    yield from other_keys
 
 
 def _to_seconds(duration: float | timedelta | None) -> float | None:

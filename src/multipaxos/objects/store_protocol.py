@@ -64,9 +64,6 @@ class BlockingStoreProtocol(StoreProtocol, Protocol):
     def exists(self, key: str, /) -> int:
         """Return 1 if *key* exists, or else 0."""
 
-    def keys(self, pattern: str, /) -> list[str]:
-        """Return the keys that match *pattern*."""
-
     def get_prefix(self, prefix: str, /) -> Mapping[str, str]:
         """Return the keys with *prefix* and their values, at one moment."""
 

@@ -40,7 +40,6 @@ from multipaxos.client.calls import (
     expect_strings,
     expect_type,
     get_command,
-    parse_scan_result,
     result_or_raise,
     to_strings,
     to_ttl_ms,
@@ -55,11 +54,11 @@ from multipaxos.client.transport.backend import blocking, run_blocking
 from multipaxos.machines.keyspace.copy_rule import RULE_KEYS
 from multipaxos.machines.keyspace.entries import TTL_NO_EXPIRY, TTL_NO_KEY
 from multipaxos.machines.pipelines import pack_conditional_transaction
-from multipaxos.machines.texts.patterns import escape_pattern
 from multipaxos.objects.atomic.attempt import NonAtomicMethod
 from multipaxos.objects.atomic.requests import DATABASE_CLAIM_KEYS
 from multipaxos.objects.atomic.runner import AtomicRunner
 from multipaxos.objects.atomic.thread_runner import LooplessAtomicRunner, ThreadAtomicRunner
+from multipaxos.objects.listings import Send, items_of, list_keys, scan_keys
 from multipaxos.objects.loopless import is_loop_running
 
 P = ParamSpec("P")
@@ -74,9 +73,6 @@ even if they all have the maximum length.
 
 ALL_KEYS: Any = "*"
 """The default pattern. With the type ``str``, it could not be the default of a ``Key``."""
-SCAN_COUNT = 100
-"""The approximate number of keys to fetch at a time."""
-SCAN_START = SCAN_END = "0"
 
 
 class BaseStore(ABC):
@@ -136,6 +132,10 @@ class BaseStore(ABC):
         """Return the result of *command*, which must have one of these *types*."""
         outcome = await self._execute(command, seconds)
         return expect_type(result_or_raise(outcome), *types)
+
+    def _tuple_sender(self, seconds: Timeout) -> Send:
+        """Return a function that runs a command whose result is a tuple."""
+        return lambda command: self._execute_typed(command, seconds, tuple)
 
     async def _execute_int(self, command: Sequence[Argument], seconds: Timeout) -> int:
         return int(await self._execute_typed(command, seconds, int))
@@ -373,8 +373,7 @@ class AsyncMethods(BaseStore):
         {'db/host': 'alpha', 'db/port': '5432'}
         """
         chosen = chosen_or_raise(await self._execute(("GETPREFIX", prefix), timeout_seconds))
-        keys_and_values = expect_strings(chosen.result)
-        snapshot = Snapshot(zip(keys_and_values[::2], keys_and_values[1::2], strict=True))
+        snapshot = Snapshot(items_of(chosen.result))
         snapshot.link = chosen.link
         return snapshot
 
@@ -389,8 +388,7 @@ class AsyncMethods(BaseStore):
         2
         """
         time_left = countdown(timeout_seconds)
-        pattern = escape_pattern(*to_strings([prefix])) + "*"
-        listed = await self._execute_typed(("KEYS", pattern), time_left(), tuple)
+        listed = await list_keys(self._tuple_sender(time_left()), *to_strings([prefix]))
         # Clearing a dict must not remove a database's protection from eviction, or its copies.
         keys = [key for key in listed if key not in DATABASE_CLAIM_KEYS and key not in RULE_KEYS]
         deleted = 0
@@ -449,15 +447,8 @@ class AsyncMethods(BaseStore):
         >>> sorted(dictionary.scan("user:*"))
         ['user:1', 'user:2']
         """
-        cursor = SCAN_START
-        while True:
-            command = ("SCAN", cursor, "MATCH", pattern, "COUNT", str(SCAN_COUNT))
-            result = await self._execute_typed(command, timeout_seconds, tuple)
-            cursor, keys = parse_scan_result(result)
-            for key in keys:
-                yield key
-            if cursor == SCAN_END:
-                return
+        async for key in scan_keys(self._tuple_sender(timeout_seconds), pattern):
+            yield key
 
     async def size(self, *, timeout_seconds: Timeout = None) -> int:
         """Return the number of keys."""

@@ -127,3 +127,19 @@ text = press(for_all, "retry")
 
 assert "may not have been retried" in text and "The queues could not be read" in text
 """)
+
+
+def test_only_a_click_searches_for_the_queues_of_other_processes(run):
+    run(r"""
+own = fail("mails", "kept")
+store.call("RPUSH", "foreign/#waiting", "an item")
+from multipaxos import Store
+from unittest.mock import patch
+
+with patch.object(Store, "keys", side_effect=AssertionError("a scan")):
+    response = ada.get(PAGE)
+
+assert "mails" in text_of(response) and "foreign" not in text_of(response)
+assert 'href="?queues=all"' in response.text
+assert "foreign 1 0 0 0" in text_of(ada.get(PAGE + "?queues=all"))
+""")

@@ -29,7 +29,7 @@ STATUS_SECONDS = 1.5
 SCHEDULES_SECONDS = 3.0
 
 
-def read_overview() -> dict[str, Any]:
+def read_overview(*, shows_all_queues: bool) -> dict[str, Any]:
     """Return the context of the page's template."""
     responses = fetch_statuses(join_now(), STATUS_SECONDS)
     alarms = [*alarm_sentences(responses), *warning_sentences(responses)]
@@ -39,7 +39,7 @@ def read_overview() -> dict[str, Any]:
         alarms.append(f"The cache uses no local copies, because {reason}.")
     schedules = _schedule_rows()
     alarms += [row["alarm"] for row in schedules if row.get("alarm")]
-    queues = read_queue_rows()
+    queues = read_queue_rows(scans_all_keys=shows_all_queues)
     alarms += [alarm for row in queues or () for alarm in row["alarms"]]
     return {
         "voters": [_voter_row(uid, response) for uid, response in sorted(responses.items())],
@@ -50,6 +50,7 @@ def read_overview() -> dict[str, Any]:
         ],
         "schedules": schedules,
         "queues": queues,
+        "shows_all_queues": shows_all_queues,
     }
 
 

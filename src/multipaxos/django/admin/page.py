@@ -63,7 +63,8 @@ class ClusterAdmin(admin.ModelAdmin):
         if request.method not in ("GET", "HEAD"):
             return HttpResponseNotAllowed(["GET", "HEAD", "POST"])
         request.current_app = self.admin_site.name
-        context = self.admin_site.each_context(request) | {"title": "Cluster"} | read_overview()
+        overview = read_overview(shows_all_queues=request.GET.get("queues") == "all")
+        context = self.admin_site.each_context(request) | {"title": "Cluster"} | overview
         return TemplateResponse(request, "multipaxos/cluster.html", context)
 
 

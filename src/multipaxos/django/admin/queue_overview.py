@@ -16,6 +16,7 @@ from multipaxos.recipes.queueing.inspection import (
     QueueStatus,
     find_queues,
 )
+from multipaxos.recipes.queueing.queue import living_queue_keys
 from multipaxos.stores.lazy_store import open_database
 from multipaxos.system.clock import wall_milliseconds
 
@@ -25,19 +26,27 @@ TEXT_CHARACTERS_MAX = 300
 PARTICIPLES = {"retry": "retried", "delete": "deleted"}
 
 
-def read_queue_rows() -> list[dict[str, Any]] | None:
-    """Return a row for each queue that has items or is in TASKS; None if they cannot be read."""
+def read_queue_rows(*, scans_all_keys: bool) -> list[dict[str, Any]] | None:
+    """
+    Return a row for each queue that is in TASKS or has items; None if they cannot be read.
+
+    Unless *scans_all_keys*, the other queues are only those that this process has made.
+    """
     now = wall_milliseconds() / 1000
+    task_keys = {queue.key for queue in options.task_queues()}
     try:
         with closing(open_database(joined_store(), 0, READ_SECONDS)) as quick_store:
-            keys = {*find_queues(quick_store), *(queue.key for queue in options.task_queues())}
-            inspectors = [QueueInspector(quick_store, key) for key in sorted(keys)]
-            return [
-                _queue_row(inspector.read_status(now=now, failed_items_max=FAILED_ITEMS_MAX))
-                for inspector in inspectors
+            other_keys = find_queues(quick_store) if scans_all_keys else living_queue_keys()
+            keys = sorted(task_keys.union(other_keys))
+            inspectors = [QueueInspector(quick_store, key) for key in keys]
+            statuses = [
+                each.read_status(now=now, failed_items_max=FAILED_ITEMS_MAX) for each in inspectors
             ]
     except ClientError:
         return None
+    return [
+        _queue_row(status) for status in statuses if status.key in task_keys or status.has_items
+    ]
 
 
 def _queue_row(status: QueueStatus) -> dict[str, Any]:

@@ -7,6 +7,7 @@ key with the same timeout, which tells eviction to spare it.
 
 import logging
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import Any, TypeAlias
 
 from multipaxos.client import CommandError, RefusedError
@@ -87,11 +88,9 @@ def delete_entries(names: Sequence[bytes]) -> int:
 def delete_matching(pattern: bytes) -> int:
     """Delete the entries that match *pattern*, and return their number."""
     deleted_count = 0
-    cursor = None
-    while cursor != b"0":
-        scan = ("SCAN", cursor or 0, "MATCH", pattern, "COUNT", KEYS_PER_SCAN)
-        cursor, names = cache_store.call(*scan)
-        deleted_count += delete_entries(names)
+    names = cache_store.scan(pattern)
+    while batch := [*islice(names, KEYS_PER_SCAN)]:
+        deleted_count += delete_entries(batch)
     # The scan misses entries whose deletion by somebody else still waits for local copies.
     _write_nothing()
     return deleted_count

@@ -14,10 +14,8 @@ from typing import Any, Self
 from typing_extensions import override
 
 from multipaxos.objects.atomic.call import AtomicCall
-from multipaxos.objects.atomic.runner import AtomicRunner
+from multipaxos.objects.atomic.runner import CALLS_PER_COMMIT_MAX, AtomicRunner
 
-CALLS_PER_COMMIT_MAX = 128
-"""The most calls in one commit. They block the event loop, and a conflict repeats them all."""
 BACKOFF_SLICE_SECONDS_MAX = 0.1
 """The longest time for which the backoff of some calls delays the other calls."""
 
@@ -86,11 +84,11 @@ class AsyncAtomicRunner(AtomicRunner):
     async def _call(self, start_call: Callable[[], AtomicCall]) -> Any:
         call = start_call()
         try:
-            if not (call.is_done or call.prefixes):
+            if not (call.is_done or call.listings):
                 await self._submit_to_worker(call)
             # A call that lists keys by prefix is not batched. Its read is slow, and a shared
             # commit could not check that no key was added.
-            while call.prefixes and not call.is_done:
+            while call.listings and not call.is_done:
                 await self._run_round([call])
         finally:
             call.give_up()
@@ -118,7 +116,7 @@ class AsyncAtomicRunner(AtomicRunner):
             await self._run_round(uncontended_calls)
             await self._run_round(contended_calls)
             for call in calls:
-                if call.is_done or call.prefixes:
+                if call.is_done or call.listings:
                     del self._calls[call]
                     call.wake()
             await self._sleep(0)  # The callers that have their answers may call again.

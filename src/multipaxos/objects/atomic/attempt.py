@@ -29,6 +29,7 @@ from multipaxos.objects.codecs.unknown_fields import (
     check_no_element_loses_fields,
 )
 from multipaxos.objects.codecs.untyped import Codec, DecodedValue
+from multipaxos.objects.listings import AllItems, Count, Listing, Page
 
 KEEP_TTL = "KEEPTTL"
 """In place of a time to live: the write leaves the key's expiry as it is."""
@@ -48,6 +49,8 @@ class ReadSnapshot:
     json_by_key: JsonByKey = field(default_factory=dict)
     prefixes: tuple[str, ...] = ()
     """All keys that begin with one of these are in *json_by_key*."""
+    results: dict[Listing, Any] = field(default_factory=dict)
+    """The number for each count, and the keys of each page. Those keys are in *json_by_key*."""
 
     def covers(self, key: str) -> bool:
         """Return whether the read has shown the value of *key*, or its absence."""
@@ -123,8 +126,8 @@ class Attempt:
         """False once it has needed more than it knows. It is then repeated, and never committed."""
         self.read_set: JsonByKey = {}
         """The keys on which it depends, with their values in the snapshot."""
-        self.prefixes: set[str] = set()
-        """The prefixes whose keys it has listed."""
+        self.listings: dict[Listing, None] = {}
+        """The listings, pages and counts that it has asked for."""
         self.snapshot = snapshot
         self._earlier_writes = earlier_writes
         self._objects: dict[str, _CachedObject] = {}
@@ -261,12 +264,35 @@ class Attempt:
 
     def list_keys(self, prefix: str) -> list[str]:
         """Return the keys that begin with *prefix*. Raises Restart unless they are known."""
-        self.prefixes.add(prefix)
-        if not prefix.startswith(self.snapshot.prefixes):
+        self._require_listing(AllItems(prefix))
+        return self._keys_in_snapshot(prefix)
+
+    def result_of(self, listing: Page | Count) -> Any:
+        """Return the keys of a page, or the number of a count. Raises Restart unless known."""
+        self._require_listing(listing)
+        if listing in self.snapshot.results:
+            return self.snapshot.results[listing]
+        return listing.among(self._keys_in_snapshot(listing.prefix))
+
+    def _require_listing(self, listing: Listing) -> None:
+        self.listings[listing] = None
+        if self.write_count:
+            raise self._listing_writer_error()
+        is_read = listing in self.snapshot.results
+        if not (is_read or listing.prefix.startswith(self.snapshot.prefixes)):
             self.has_all_reads = False
             raise Restart
-        known_keys = sorted({*self.snapshot.json_by_key, *self._objects})
-        return [key for key in known_keys if key.startswith(prefix) and self.has(key)]
+
+    def _keys_in_snapshot(self, prefix: str) -> list[str]:
+        items = self.snapshot.json_by_key.items()
+        return sorted(key for key, value in items if key.startswith(prefix) and value is not None)
+
+    def _listing_writer_error(self) -> TypeError:
+        prefix = min(listing.prefix for listing in self.listings)
+        return TypeError(
+            f"an atomic function that writes cannot list or count {prefix!r}: "
+            "list the keys before the call, or keep the count in a key of its own"
+        )
 
     def writes(self) -> list[BufferedWrite]:
         """Return what the function, which has returned, has changed."""
@@ -276,11 +302,8 @@ class Attempt:
         for key in self._ttls_ms:
             if key not in json_by_key:
                 json_by_key[key] = self._stored_json(key)
-        if (json_by_key or self.additions) and self.prefixes:
-            raise TypeError(
-                f"an atomic function that writes cannot list or count {min(self.prefixes)!r}: "
-                "list the keys before the call, or keep the count in a key of its own"
-            )
+        if (json_by_key or self.additions) and self.listings:
+            raise self._listing_writer_error()
         ttls_ms = dict.fromkeys(self._read_keys, KEEP_TTL) | self._ttls_ms
         return [
             BufferedWrite(key, json_value, ttls_ms.get(key))

@@ -26,6 +26,7 @@ from multipaxos.objects.atomic.attempt import (
 from multipaxos.objects.atomic.inner_calls import INNER_CALLS, InnerCalls
 from multipaxos.objects.codecs.introspection import SCALARS, reachable_objects
 from multipaxos.objects.codecs.origin_registry import ORIGIN_REGISTRY
+from multipaxos.objects.listings import Listing
 
 NOT_PLAIN_FUNCTION_MESSAGE = "an atomic function must be a plain def, without async, await or yield"
 
@@ -99,12 +100,12 @@ class AtomicCall:
     """No commit is sent after this time, since its outcome would probably be unknown."""
     context: Context = field(default_factory=copy_context)
     wake: Callable[[], None] = lambda: None
-    """Wakes the caller, if another task runs the call."""
+    """Wakes the caller, if another task or thread runs the call."""
 
     read_set: JsonByKey = field(default_factory=dict)
     """The keys that the last attempt needed, with the values that it saw."""
-    prefixes: set[str] = field(default_factory=set)
-    """The prefixes whose keys the function has listed."""
+    listings: dict[Listing, None] = field(default_factory=dict)
+    """The listings, pages and counts that the function has asked for."""
     writes: list[BufferedWrite] = field(default_factory=list)
     """What the last attempt would write."""
     additions: list[Addition] = field(default_factory=list)
@@ -134,6 +135,9 @@ class AtomicCall:
     _result: Any = None
     _last_attempt: Attempt | None = None
     _error: BaseException | None = None
+    """What the last attempt has raised."""
+    _failure: BaseException | None = None
+    """The error that has ended the call. An attempt may still be running in another thread then."""
 
     def run_attempt(self, attempt: Attempt) -> None:
         """
@@ -161,12 +165,12 @@ class AtomicCall:
         changed = {key for key, value in self._last_read_values.items() if values.get(key) != value}
         if changed and not attempt.has_all_reads and len(attempt.read_set) <= len(self.read_set):
             self.conflict_count += 1  # A changed value has led the function to another key.
-        self.contended_keys |= changed
+        self.contended_keys = self.contended_keys | changed  # Another thread may be reading it.
         self._last_read_values = {
             key: value for key, value in attempt.read_set.items() if key in values
         }
         self.read_set = attempt.read_set
-        self.prefixes |= attempt.prefixes
+        self.listings |= attempt.listings
 
     def _call_function(self, attempt: Attempt) -> None:
         CURRENT_ATTEMPT.set(attempt)
@@ -208,9 +212,8 @@ class AtomicCall:
     def finish(self, error: BaseException | None = None) -> None:
         """End the call with *error*, or else with the outcome of its last attempt."""
         if not self.is_done:
+            self._failure = error
             self.is_done = True
-            if error is not None:
-                self._error = error
             self.wake()
 
     def give_up(self) -> None:
@@ -232,10 +235,11 @@ class AtomicCall:
     def result(self) -> Any:
         """Return the result of the call, which has ended, or raise its exception."""
         attempt = self._last_attempt
+        error = self._error if self._failure is None else self._failure
         if attempt and attempt.has_ended:
-            attempt.remember_origins(is_committed=self._error is None)
-        if self._error is not None:
-            raise self._error
+            attempt.remember_origins(is_committed=error is None)
+        if error is not None:
+            raise error
         for callback in attempt.after_commit if attempt else ():
             callback()
         return self._result

@@ -6,17 +6,21 @@ reserves the key for one attempt, and the commits of others fail meanwhile. Safe
 a reservation. It is stored under the key's name plus a suffix, so the same ACL rules apply, and it
 expires. It is a Redis set, because our change feeds and prefix reads (GETPREFIX) see only strings.
 Any other key with such a name is an invalid reservation, and is ignored.
+
+A function *send* returns RESULT_TOO_LARGE if the request was applied, but its reply was lost and
+was too large for the servers to keep.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain, groupby
-from typing import Any, TypeAlias
+from typing import Any
 
 from multipaxos.client.calls import to_ttl_ms
 from multipaxos.client.errors import CommandError, RefusedError, UnknownOutcomeError
 from multipaxos.client.multiplexing.coalescing import pack_batch
 from multipaxos.machines.keyspace.entries import TTL_NO_EXPIRY
+from multipaxos.machines.keyspace.recipe_formats import RESERVATION_SUFFIX
 from multipaxos.machines.pipelines import (
     RESEND_ALONE,
     expect_result,
@@ -34,16 +38,8 @@ from multipaxos.objects.atomic.attempt import (
     ReadSnapshot,
     merge_additions,
 )
+from multipaxos.objects.listings import AllItems, Count, Listing, Page, Send, items_of
 
-Send: TypeAlias = Callable[[Command], Awaitable[Any]]
-"""
-Sends a request to the cluster, and returns its result or raises its error.
-
-The result is RESULT_TOO_LARGE if the request was applied, but its reply was lost and was too large
-for the servers to keep.
-"""
-
-RESERVATION_SUFFIX = ":multipaxos-claim"
 DATABASE_CLAIM_KEYS = tuple(
     f"multipaxos/database-{database}{RESERVATION_SUFFIX}" for database in range(16)
 )
@@ -57,18 +53,29 @@ SEPARATE_CONDITIONS_MAX = 8
 
 
 async def read_snapshot(
-    send: Send, keys: Collection[str], prefixes: tuple[str, ...]
+    send: Send, keys: Collection[str], listings: Sequence[Listing]
 ) -> ReadSnapshot:
-    """Read *keys*, and all keys with *prefixes*, at one moment."""
+    """Read *keys* and *listings* at one moment."""
+    if any(isinstance(listing, Page | Count) for listing in listings):
+        with suppress(CommandError, RefusedError):
+            return await _read_snapshot(send, keys, listings)
+    prefixes = dict.fromkeys(listing.prefix for listing in listings)
+    return await _read_snapshot(send, keys, [*map(AllItems, prefixes)])
+
+
+async def _read_snapshot(
+    send: Send, keys: Collection[str], listings: Sequence[Listing]
+) -> ReadSnapshot:
+    prefixes = tuple(listing.prefix for listing in listings if isinstance(listing, AllItems))
     keys = [key for key in keys if not key.startswith(prefixes)]
-    if len(keys) == 1 and not prefixes:
+    if len(keys) == 1 and not listings:
         with suppress(CommandError):  # The batch below gives an error that names the key.
             return ReadSnapshot({keys[0]: await send(("GET", keys[0]))})
     reads: list[Command] = []
     if keys:
         # MGET returns None for a collection, as for a missing key. EXISTS tells them apart.
         reads += [("EXISTS", *keys), ("MGET", *keys)]
-    reads += [("GETPREFIX", prefix) for prefix in prefixes]
+    reads += [listing.command for listing in listings]
     results: Any = ()
     if reads:
         results = await _execute_reads(send, reads)
@@ -81,9 +88,16 @@ async def read_snapshot(
         keys_without_value = [repr(key) for key in keys if json_by_key[key] is None]
         suspects = " or ".join(keys_without_value[-10:])
         raise CommandError(f"WRONGTYPE a key holds a collection instead of JSON: see {suspects}")
-    for prefix_result in results[len(reads) - len(prefixes) :]:
-        json_by_key.update(zip(prefix_result[::2], prefix_result[1::2], strict=True))
-    return ReadSnapshot(json_by_key, prefixes)
+    snapshot = ReadSnapshot(json_by_key, prefixes)
+    for listing, result in zip(listings, results[len(reads) - len(listings) :], strict=True):
+        if isinstance(listing, Count):
+            snapshot.results[listing] = result
+        else:
+            items = items_of(result)
+            json_by_key.update(items)
+            if isinstance(listing, Page):
+                snapshot.results[listing] = [*items]
+    return snapshot
 
 
 async def _execute_reads(send: Send, reads: list[Command]) -> Any:

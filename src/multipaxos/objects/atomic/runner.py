@@ -7,6 +7,7 @@ callers' commits fail. A reservation is a key itself, and is invalid if it holds
 """
 
 import inspect
+import threading
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -43,10 +44,13 @@ from multipaxos.objects.atomic.call import (
     make_argument_copier,
 )
 from multipaxos.objects.atomic.inner_calls import INNER_CALLS
+from multipaxos.objects.listings import Send
 from multipaxos.objects.store_protocol import StoreProtocol
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import check_for_fork, reset_after_fork
 
+CALLS_PER_COMMIT_MAX = 128
+"""The most calls in one commit. They run one after the other, and a conflict repeats them all."""
 COMMIT_TIME_FRACTION = 0.1
 """This last fraction of a call's timeout is left for the reply to its commit."""
 CONFLICT_BACKOFF_FACTOR = 8
@@ -86,6 +90,8 @@ class AtomicRunner(ABC):
     def after_fork(self) -> None:
         """Forget the parent's calls."""
         self._rng = Random()
+        self._lock = threading.RLock()
+        """Keeps a caller's thread from giving up while another thread begins its commit."""
         self._prefetch_keys: list[str] = []
         """The keys that the last batch of calls had in common. The next batch prefetches them."""
 
@@ -118,6 +124,15 @@ class AtomicRunner(ABC):
     @abstractmethod
     async def _sleep(self, seconds: float) -> None:
         """Wait for *seconds*."""
+
+    def _run_attempt(self, call: AtomicCall, attempt: Attempt, deadline: float) -> bool:  # noqa: ARG002 - for the subclass
+        """Run an *attempt* of *call*. Return False if it has not ended by *deadline*."""
+        call.run_attempt(attempt)
+        return True
+
+    def _round_deadline(self, calls: Sequence[AtomicCall]) -> float:
+        """Return until when a round of *calls* waits for a reply."""
+        return max(call.deadline for call in calls)
 
     def _now(self) -> float:
         return boot_seconds()  # A monotonic clock that also runs during suspend.
@@ -165,7 +180,7 @@ class AtomicRunner(ABC):
                 call.finish(copy(error))
 
     async def _reserve_run_and_commit(self, calls: Sequence[AtomicCall]) -> None:
-        send = partial(self._send, max(call.deadline for call in calls))
+        send = partial(self._send, self._round_deadline(calls))
         reservations = await self._reserve_keys(calls, send)
         if reservations is None:
             for call in calls:
@@ -174,8 +189,7 @@ class AtomicRunner(ABC):
             started_at = self._now()
             is_committed = False
             batch = await self._read_and_run(calls, send)
-            # A call may have timed out meanwhile, and later calls may have read its writes.
-            if batch.calls and self._drop_expired_calls(batch.calls) == batch.calls:
+            if batch.calls and self._begin_commit(batch):
                 is_committed = await self._commit(batch, reservations, send)
             for call in calls:
                 call.round_seconds = self._now() - started_at
@@ -186,7 +200,7 @@ class AtomicRunner(ABC):
                 return
         await self._handle_conflict(calls, send)
 
-    async def _handle_conflict(self, calls: Sequence[AtomicCall], send: requests.Send) -> None:
+    async def _handle_conflict(self, calls: Sequence[AtomicCall], send: Send) -> None:
         """Back off after a conflict, and sometimes look for a cause that would not go away."""
         if any(call.should_verify_reservations for call in calls):
             await self._find_invalid_reservations(calls, send)
@@ -216,9 +230,7 @@ class AtomicRunner(ABC):
         """Let *calls* wait for *seconds* before their next attempt."""
         await self._sleep(seconds)
 
-    async def _find_invalid_reservations(
-        self, calls: Sequence[AtomicCall], send: requests.Send
-    ) -> None:
+    async def _find_invalid_reservations(self, calls: Sequence[AtomicCall], send: Send) -> None:
         keys = {write.key for call in calls for write in call.writes}
         keys = keys.union(*(call.keys_to_reserve for call in calls))
         if keys:
@@ -227,9 +239,7 @@ class AtomicRunner(ABC):
                 for call in calls:
                     call.invalid_reservations = invalid
 
-    async def _reserve_keys(
-        self, calls: Sequence[AtomicCall], send: requests.Send
-    ) -> set[str] | None:
+    async def _reserve_keys(self, calls: Sequence[AtomicCall], send: Send) -> set[str] | None:
         """Take and return the reservations that *calls* need; None if another caller has any."""
         names = {requests.reservation_key(key) for call in calls for key in call.keys_to_reserve}
         names = names.difference(*(call.invalid_reservations for call in calls))
@@ -247,7 +257,7 @@ class AtomicRunner(ABC):
             return set()
         return None if results is None else names
 
-    async def _read_and_run(self, calls: Sequence[AtomicCall], send: requests.Send) -> CommitBatch:
+    async def _read_and_run(self, calls: Sequence[AtomicCall], send: Send) -> CommitBatch:
         """Read what *calls* have needed so far, and run them on it."""
         batch = CommitBatch()
         for _ in range(READS_PER_RESERVATION):
@@ -255,8 +265,8 @@ class AtomicRunner(ABC):
             if len(calls) > 1:
                 keys |= dict.fromkeys(self._prefetch_keys)
             # A commit cannot check that no key was added, so only an unbatched call may list keys.
-            prefixes = sorted(calls[0].prefixes) if len(calls) == 1 else ()
-            snapshot = await requests.read_snapshot(send, keys, tuple(prefixes))
+            listings = [*calls[0].listings] if len(calls) == 1 else []
+            snapshot = await requests.read_snapshot(send, keys, listings)
             for call in calls:
                 call.read_failure = ""
             batch = self._run_all(self._drop_expired_calls(calls), snapshot)
@@ -270,11 +280,12 @@ class AtomicRunner(ABC):
         """Run *calls* one after the other, and finish those that need no commit."""
         batch = CommitBatch()
         written: JsonByKey = {}
+        deadline = self._round_deadline(calls) if calls else 0
         # Known writers go last, so that readers need not wait for their commit.
         for call in sorted(calls, key=lambda call: call.is_writer):
             attempt = Attempt(self.store, snapshot, written)
-            call.run_attempt(attempt)
-            if call.is_done or not attempt.has_all_reads:
+            has_ended = self._run_attempt(call, attempt, deadline)
+            if not has_ended or call.is_done or not attempt.has_all_reads:
                 continue
             read_set = {key: value for key, value in attempt.read_set.items() if key not in written}
             has_read_uncommitted = len(read_set) < len(attempt.read_set)
@@ -287,9 +298,17 @@ class AtomicRunner(ABC):
                 call.finish()
         return batch
 
-    async def _commit(
-        self, batch: CommitBatch, reservations: set[str], send: requests.Send
-    ) -> bool:
+    def _begin_commit(self, batch: CommitBatch) -> bool:
+        """Mark the writers as committing. Return False if *batch* must not be committed."""
+        with self._lock:
+            # A call may have timed out meanwhile, and later calls may have read its writes.
+            if self._drop_expired_calls(batch.calls) != batch.calls:
+                return False
+            for call in batch.calls:
+                call.is_committing = call.is_writer
+        return True
+
+    async def _commit(self, batch: CommitBatch, reservations: set[str], send: Send) -> bool:
         """Commit the writes of *batch* and finish its calls; return False on a conflict."""
         writers = [call for call in batch.calls if call.is_writer]
         ignored = {name for call in writers for name in call.invalid_reservations}
@@ -297,8 +316,6 @@ class AtomicRunner(ABC):
         request = requests.commit_command(
             batch.read_set, batch.writes, reservations, ignored, additions
         )
-        for call in writers:
-            call.is_committing = True
         try:
             results = await send(request)
         except BaseException as error:
@@ -313,8 +330,8 @@ class AtomicRunner(ABC):
                     call.finish(UnknownOutcomeError(message))
             raise
         for call in batch.calls:
-            call.is_committing = False
             if results is None:
+                call.is_committing = False
                 call.conflict_count += 1
             else:
                 call.finish()

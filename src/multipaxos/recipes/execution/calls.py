@@ -40,8 +40,8 @@ from multipaxos.machines.pipelines import (
     pack_conditional_transaction,
 )
 from multipaxos.machines.state_machine import Command, Failure
-from multipaxos.machines.texts.patterns import escape_pattern
 from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE
+from multipaxos.objects.listings import list_keys
 from multipaxos.recipes.execution.limiter import ConcurrencyLimiter, EventLike
 from multipaxos.recipes.execution.store_protocol import RecipeStore
 from multipaxos.system.clock import boot_seconds, wall_milliseconds
@@ -311,8 +311,11 @@ class RecipeCall:
 
     async def key_suffixes(self, prefix: str) -> list[str]:
         """Return the rest of each key that starts with *prefix*, in order."""
-        _, keys = await self.execute("KEYS", f"{escape_pattern(prefix)}*")
-        return sorted(key.removeprefix(prefix) for key in keys)
+
+        async def send(command: Command) -> Any:
+            return (await self.execute(*command)).result
+
+        return [key.removeprefix(prefix) for key in await list_keys(send, prefix)]
 
     def watch(self, from_link: int, *, key: str | None = None, prefix: str | None = None) -> None:
         """Watch *key*, or all keys with *prefix*, instead of whatever this call watched before."""

@@ -8,11 +8,11 @@ from typing import TypeVar
 from multipaxos.client.transport.backend import run_blocking
 from multipaxos.machines.pipelines import expect_result
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.texts.patterns import escape_pattern
+from multipaxos.machines.texts.patterns import prefix_pattern
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.execution.thread_runner import ThreadRunner
 from multipaxos.recipes.queueing.layout import RETRIED, QueueLayout, Record, parse_record
-from multipaxos.recipes.queueing.old_items import OldItems, find_old_queues
+from multipaxos.recipes.queueing.old_items import FIRST_SUFFIX, OldItems, is_old_queue
 from multipaxos.stores.store import Store
 from multipaxos.units import format_duration
 
@@ -53,6 +53,11 @@ class QueueStatus:
     """The newest of the failed items."""
 
     @property
+    def has_items(self) -> bool:
+        """Whether there is an item in any state."""
+        return any((self.waiting, self.delayed, self.running, self.failed))
+
+    @property
     def is_stuck(self) -> bool:
         """Whether a due item has waited too long."""
         return (self.oldest_seconds or 0) >= STUCK_SECONDS
@@ -67,13 +72,22 @@ class QueueStatus:
 
 def find_queues(store: Store, prefix: str = "") -> list[str]:
     """Return the keys of the queues that begin with *prefix*. An empty queue is not stored."""
-    suffixes = QueueLayout("")
+    layout = QueueLayout("")
+    suffixes = (layout.waiting, layout.delayed, layout.claims, layout.failed)
+    found = store.keys(_pattern_for(prefix, (*suffixes, FIRST_SUFFIX)))
     keys = {
-        key.removesuffix(suffix)
-        for suffix in (suffixes.waiting, suffixes.delayed, suffixes.claims, suffixes.failed)
-        for key in store.keys(f"{escape_pattern(prefix)}*{suffix}")
+        key.removesuffix(suffix) for key in found for suffix in suffixes if key.endswith(suffix)
     }
-    return sorted(keys.union(find_old_queues(store, prefix)))
+    old_keys = (key.removesuffix(FIRST_SUFFIX) for key in found if key.endswith(FIRST_SUFFIX))
+    keys.update(key for key in old_keys if is_old_queue(store, key))
+    return sorted(key for key in keys if key.startswith(prefix))
+
+
+def _pattern_for(prefix: str, suffixes: Sequence[str]) -> str:
+    """Return one pattern for the keys with *prefix* and any of *suffixes*, and a few others."""
+    length = min(map(len, suffixes))
+    columns = zip(*(suffix[-length:] for suffix in suffixes), strict=True)
+    return prefix_pattern(prefix) + "".join(f"[{''.join(column)}]" for column in columns)
 
 
 class QueueInspector:

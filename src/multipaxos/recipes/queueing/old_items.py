@@ -13,11 +13,12 @@ from itertools import compress
 from typing import TypeAlias
 
 from multipaxos.machines.pipelines import expect_result
-from multipaxos.machines.texts.patterns import escape_pattern
+from multipaxos.machines.texts.patterns import prefix_pattern
 from multipaxos.recipes.execution.calls import RecipeCall
 from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
 from multipaxos.stores.store import Store
 
+FIRST_SUFFIX = "/first"
 ITEMS_PER_SCAN = 64
 ITEMS_PER_EXISTS = 2048
 
@@ -31,7 +32,7 @@ class OldItems:
     def __init__(self, layout: QueueLayout, call: RecipeCall) -> None:
         self._layout = layout
         self._call = call
-        self._first_key = f"{layout.key}/first"
+        self._first_key = layout.key + FIRST_SUFFIX
         self._last_key = f"{layout.key}/last"
         self.bounds_read = ("MGET", self._first_key, self._last_key)
 
@@ -97,14 +98,11 @@ def has_old_items(bounds: Bounds) -> bool:
     return last is not None
 
 
-def find_old_queues(store: Store, prefix: str) -> Iterator[str]:
-    """Yield the keys of the queues with *prefix* that have old items."""
-    for first_key in store.keys(f"{escape_pattern(prefix)}*/first"):
-        key = first_key.removesuffix("/first")
-        first, last = store.call("MGET", first_key, f"{key}/last")
-        has_bounds = all(bound and bound.isdecimal() for bound in (first, last))
-        if has_bounds and store.keys(f"{escape_pattern(key)}/item/*"):
-            yield key
+def is_old_queue(store: Store, key: str) -> bool:
+    """Return whether *key* is that of a queue with old items."""
+    bounds = store.call("MGET", key + FIRST_SUFFIX, f"{key}/last")
+    has_bounds = all(bound and bound.isdecimal() for bound in bounds)
+    return has_bounds and next(store.scan(prefix_pattern(f"{key}/item/")), None) is not None
 
 
 def _numbers(bounds: Bounds) -> range:

@@ -13,8 +13,8 @@ from multipaxos.instruments.simulation.recipes import checker
 from multipaxos.instruments.simulation.recipes.transfers import SimulatedRunner
 from multipaxos.machines.state_machine import Command
 from multipaxos.objects.atomic.attempt import is_in_atomic_function
-from multipaxos.objects.atomic.requests import Send
 from multipaxos.objects.atomic.runner import CommitBatch
+from multipaxos.objects.listings import Send
 from multipaxos.recipes import (
     AsyncConfiguration,
     AsyncCounter,
