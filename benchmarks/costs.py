@@ -135,7 +135,7 @@ def deploy_ours(application: str, folder: Path, hosts: Sequence[Host]) -> Iterat
                 clients.append(stack.enter_context(redis.Redis.from_url(url, socket_timeout=None)))
             _store_in_redis(clients[0], writes)
 
-        background = _background_processes(folder)
+        background = background_processes(folder)
         servers = [pid for pid, words in background.items() if "proxy" not in words]
         yield Deployment(servers, store, [*background.keys() - servers], workers)
 
@@ -167,7 +167,7 @@ def _command_lines() -> Iterator[tuple[int, list[str]]]:
             yield int(path.parent.name), path.read_text("utf-8", errors="replace").split("\0")
 
 
-def _background_processes(folder: Path) -> dict[int, list[str]]:
+def background_processes(folder: Path) -> dict[int, list[str]]:
     """Return the servers and proxies of the replicas in *folder*, which detach themselves."""
     return {
         pid: words
@@ -179,7 +179,7 @@ def _background_processes(folder: Path) -> dict[int, list[str]]:
 
 def kill_background_processes(folder: Path) -> None:
     """Kill the servers and proxies that ``join`` has started for the replicas in *folder*."""
-    for pid in _background_processes(folder):
+    for pid in background_processes(folder):
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
 

@@ -99,6 +99,7 @@ OTHER_COMMANDS = (
 )
 KEY_SCANS = (
     *("KEYS nothing", "RANDOMKEY", "SCAN 0", "GETPREFIX nothing", "MULTIPAXOS STALE KEYS nothing"),
+    *("COUNTPREFIX nothing", "KEYPAGE *nothing 1 REV"),
     *(f"KEYS {WIDE_CHARACTER_CLASS * 200}", "KEYS " + "[" * 1024, "KEYS *" + "x" * 1000 + "y"),
 )
 """These are sent twice only: a pipeline of them would take an hour, though it holds up nobody."""

@@ -42,6 +42,8 @@ COPIES_MIB_VARIABLE = "BENCHMARK_COPIES_MIB"
 VALUE = "x" * 64
 FRAGMENT = "x" * 1000
 START_SECONDS_MAX = 120
+ETCD_OPERATIONS_MAX = 128
+"""The most operations in one of etcd's transactions, by default."""
 WRITER_PAUSE_SECONDS = 0.005
 """The writer's pause between two numbers, in which a reader can make a copy and use it."""
 
@@ -139,6 +141,26 @@ class JoinedWorker(DjangoWorker):
         peers = os.environ["MULTIPAXOS_PEERS"].split(",")
         return voters.get(self._store.status()["master"]) if len(voters) == len(peers) else None
 
+    def add_keys(self, start: int, stop: int) -> float:
+        """Store these records of ``listing_calls.py``, and return the seconds that this takes."""
+        from benchmarks.rivals.listing_calls import items  # noqa: PLC0415
+
+        batches = [*items(range(start, stop), batch_size=1000)]
+        began = time.perf_counter()
+        for batch in batches:
+            self._store.set_many(batch, timeout_seconds=START_SECONDS_MAX)
+        return time.perf_counter() - began
+
+    def use_listings(self) -> None:
+        """Replace the calls by those of ``listing_calls.py``."""
+        from benchmarks.rivals.listing_calls import our_calls  # noqa: PLC0415
+
+        self.calls = our_calls(self._store)
+
+    def state_directory(self) -> str:
+        """Return the directory of this replica's server."""
+        return os.environ["MULTIPAXOS_STATE_DIR"]
+
     def version(self) -> str:
         """Return the release of multipaxos."""
         return version("multipaxos")
@@ -180,12 +202,27 @@ class EtcdWorker(Worker):
     def time_calls(self, name: str, count: int) -> list[float]:
         return self._runner.run(self._time_coroutines(self.calls[name], count))
 
+    def add_keys(self, start: int, stop: int) -> None:
+        """Store these records of ``listing_calls.py``."""
+        from benchmarks.rivals.listing_calls import items  # noqa: PLC0415
+
+        put = self._client.transactions.put
+        for batch in items(range(start, stop), batch_size=ETCD_OPERATIONS_MAX):
+            puts = [put(key.encode(), value.encode()) for key, value in batch.items()]
+            self._runner.run(self._client.transaction([], puts, []))
+
+    def use_listings(self) -> None:
+        """Replace the calls by those of ``listing_calls.py``."""
+        from benchmarks.rivals.listing_calls import etcd_calls  # noqa: PLC0415
+
+        self.calls = etcd_calls(self._client)
+
     async def _connect(self, host: str, port: int) -> None:
         # Another release's Python may lack these modules.
         import aetcd  # noqa: PLC0415
         from benchmarks.python_clients import etcd_caller  # noqa: PLC0415
 
-        client = aetcd.Client(host, port)
+        self._client = client = aetcd.Client(host, port)
         caller = etcd_caller(client, await client.lease(24 * 3600), number=0)
         await caller.write()
         self.calls = {
