@@ -315,7 +315,7 @@ def test_a_thread_queues_for_a_key_after_a_conflict_on_it(
             cluster.run_as_other_client("SET", "n", value)
 
     assert atomic_incrementer(store)("n", competing_write) == 3
-    assert (seen, queues) == ([[], [], ["n"]], {})
+    assert seen == [[], [], ["n"]]
 
 
 def test_a_read_mixes_keys_and_listings_and_names_what_is_no_json() -> None:

@@ -1,13 +1,16 @@
 """Threads that change one key stand in line, and share their commits."""
 
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
+from types import SimpleNamespace
 
 import pytest
 from harness.live.programs import wait_for
+from tests.atomic.test_calls import atomic_incrementer
 
 from multipaxos import RefusedError, ReplicatedDict, UnknownOutcomeError
 from multipaxos.machines.pipelines import TRANSACTION
+from multipaxos.objects.atomic import thread_runner
 
 FOLLOWERS = 6
 
@@ -55,7 +58,8 @@ class Line:
 
     @property
     def waiting(self):
-        return self.runner._lines.get("n", ())  # noqa: SLF001
+        line = self.runner._lines.get("n")  # noqa: SLF001
+        return [*line.calls] if line else []
 
     def open(self):
         self._gate.set()
@@ -63,17 +67,18 @@ class Line:
     def let_time_run_out(self):
         now = self.runner._now  # noqa: SLF001
         self.runner._now = lambda: now() + self.store.timeout_seconds  # noqa: SLF001
-        for call in [*self.waiting]:
+        for call in self.waiting:
             call.wake()
 
 
 @pytest.fixture
-def line(store):
+def line(store, monkeypatch):
+    monkeypatch.setattr(thread_runner, "RUNNING_SECONDS_MAX", store.timeout_seconds)
     with ThreadPoolExecutor(1 + FOLLOWERS) as threads:
         line = Line(store, threads)
         yield line
         line.open()
-    assert not line.waiting
+    wait_for("the worker to end", lambda: not line.runner._lines)  # noqa: SLF001
 
 
 def test_the_threads_in_line_share_one_commit_in_their_order(line):
@@ -137,49 +142,73 @@ def test_a_thread_stands_in_line_only_until_its_timeout(line):
 
 
 def test_a_thread_whose_time_ends_during_the_commit_is_told_that_it_may_have_written(line):
-    leader, follower = line.join(), line.join()
+    futures = [line.join(), line.join()]
 
-    def outlast_follower():
+    def outlast_callers():
         if len(line.commits) == 2:
             line.let_time_run_out()
-            follower.exception()
+            wait(futures)
 
-    line.on_commit = outlast_follower
+    line.on_commit = outlast_callers
     line.open()
 
-    assert isinstance(follower.exception(), UnknownOutcomeError)
-    assert leader.exception() is None or isinstance(leader.exception(), UnknownOutcomeError)
+    assert [type(future.exception()) for future in futures] == [UnknownOutcomeError] * 2
 
 
-def test_a_function_that_hangs_holds_the_leader_only_until_its_timeout(line):
-    may_return = threading.Event()
-    leader = line.join(line.let_time_run_out)
-    hanging = line.join(may_return.wait)
-
+def test_a_function_that_hangs_holds_the_others_only_until_their_timeouts(line):
+    is_hanging, may_return = threading.Event(), threading.Event()
+    other = line.join()
+    hanging = line.join(lambda: (is_hanging.set(), may_return.wait()))
     line.open()
+    is_hanging.wait()
 
-    assert isinstance(leader.exception(), RefusedError)
+    line.let_time_run_out()
+
+    assert isinstance(other.exception(), RefusedError)
     may_return.set()
     assert isinstance(hanging.exception(), RefusedError)
     assert line.numbers["n"] == 1
 
 
-def test_the_main_thread_commits_for_nobody_else(line):
-    """A signal could interrupt it, and leave the others without an outcome."""
-    futures = []
+def test_slow_functions_do_not_wait_for_each_other_before_their_commits(line, monkeypatch):
+    """Together they could take longer than their timeouts, and none would be committed."""
+    futures = [line.join() for _ in range(FOLLOWERS)]
+    monkeypatch.setattr(thread_runner, "RUNNING_SECONDS_MAX", -1)
 
-    def join_behind_main_thread():
-        wait_for("the main thread", lambda: len(line.waiting) == 2)
-        futures.extend([line.join(), line.join()])
-        line.open()
+    line.open()
 
-    helper = threading.Thread(target=join_behind_main_thread)
-    helper.start()
-    line.store.atomic(lambda: line.numbers.update(n=line.numbers.get("n", 0) + 1))()
-    helper.join()
+    assert [future.result() for future in futures] == [*range(2, FOLLOWERS + 2)]
+    assert len(line.commits) == 1 + FOLLOWERS
 
-    assert [future.result() for future in futures] == [3, 4]
-    assert len(line.commits) == 3
+
+@pytest.mark.parametrize("interruption", [KeyboardInterrupt, TimeoutError])
+def test_an_interrupted_caller_disturbs_nobody_else(line, interruption):
+    """A signal or a timeout of gevent can raise wherever a caller waits."""
+    interrupted, other = line.join(), line.join()
+
+    def interrupt(**_):
+        raise interruption
+
+    mailbox = line.runner._mailboxes[line.waiting[1]]  # noqa: SLF001
+    real_queue = mailbox.to_caller
+    mailbox.to_caller = SimpleNamespace(get=interrupt, put=real_queue.put)
+    real_queue.put(None)
+
+    assert type(interrupted.exception()) is interruption
+    line.open()
+    assert (other.result(), line.numbers["n"]) == (2, 2)
+
+
+def test_a_call_runs_alone_if_no_thread_can_start(store, monkeypatch):
+    def refuse(_thread):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    add = atomic_incrementer(store)
+    assert add("n") == 1
+    store._atomic_runner._shared_key = "n"  # noqa: SLF001 - as after a conflict
+    monkeypatch.setattr(threading.Thread, "start", refuse)
+
+    assert add("n") == 2
 
 
 def test_a_crowd_of_threads_loses_no_update(store):

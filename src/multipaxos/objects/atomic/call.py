@@ -165,7 +165,7 @@ class AtomicCall:
         changed = {key for key, value in self._last_read_values.items() if values.get(key) != value}
         if changed and not attempt.has_all_reads and len(attempt.read_set) <= len(self.read_set):
             self.conflict_count += 1  # A changed value has led the function to another key.
-        self.contended_keys = self.contended_keys | changed  # Another thread may be reading it.
+        self.contended_keys = self.contended_keys | changed  # A worker thread may be reading it.
         self._last_read_values = {
             key: value for key, value in attempt.read_set.items() if key in values
         }

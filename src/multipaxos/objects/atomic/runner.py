@@ -9,7 +9,7 @@ callers' commits fail. A reservation is a key itself, and is invalid if it holds
 import inspect
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
@@ -77,6 +77,8 @@ class CommitBatch:
     calls: list[AtomicCall] = field(default_factory=list)
     read_set: JsonByKey = field(default_factory=dict)
     writes: list[BufferedWrite] = field(default_factory=list)
+    restarted_calls: list[AtomicCall] = field(default_factory=list)
+    """The calls that are left out, because they need keys that were not read."""
 
 
 class AtomicRunner(ABC):
@@ -125,14 +127,14 @@ class AtomicRunner(ABC):
     async def _sleep(self, seconds: float) -> None:
         """Wait for *seconds*."""
 
-    def _run_attempt(self, call: AtomicCall, attempt: Attempt, deadline: float) -> bool:  # noqa: ARG002 - for the subclass
-        """Run an *attempt* of *call*. Return False if it has not ended by *deadline*."""
-        call.run_attempt(attempt)
-        return True
+    def _in_running_order(self, calls: Sequence[AtomicCall]) -> Iterable[AtomicCall]:
+        """Return those *calls* that run in this round."""
+        # Known writers go last, so that readers need not wait for their commit.
+        return sorted(calls, key=lambda call: call.is_writer)
 
-    def _round_deadline(self, calls: Sequence[AtomicCall]) -> float:
-        """Return until when a round of *calls* waits for a reply."""
-        return max(call.deadline for call in calls)
+    def _run_attempt(self, call: AtomicCall, attempt: Attempt) -> None:
+        """Return once *attempt* has ended, or *call* has."""
+        call.run_attempt(attempt)
 
     def _now(self) -> float:
         return boot_seconds()  # A monotonic clock that also runs during suspend.
@@ -180,7 +182,7 @@ class AtomicRunner(ABC):
                 call.finish(copy(error))
 
     async def _reserve_run_and_commit(self, calls: Sequence[AtomicCall]) -> None:
-        send = partial(self._send, self._round_deadline(calls))
+        send = partial(self._send, max(call.deadline for call in calls))
         reservations = await self._reserve_keys(calls, send)
         if reservations is None:
             for call in calls:
@@ -270,7 +272,7 @@ class AtomicRunner(ABC):
             for call in calls:
                 call.read_failure = ""
             batch = self._run_all(self._drop_expired_calls(calls), snapshot)
-            if all(call.is_done or call in batch.calls for call in calls if call.keys_to_reserve):
+            if not any(call.keys_to_reserve for call in batch.restarted_calls):
                 break
         if len(calls) > 1:
             self._prefetch_keys = [key for key in calls[0].read_set if key in calls[-1].read_set]
@@ -280,12 +282,13 @@ class AtomicRunner(ABC):
         """Run *calls* one after the other, and finish those that need no commit."""
         batch = CommitBatch()
         written: JsonByKey = {}
-        deadline = self._round_deadline(calls) if calls else 0
-        # Known writers go last, so that readers need not wait for their commit.
-        for call in sorted(calls, key=lambda call: call.is_writer):
+        for call in self._in_running_order(calls):
             attempt = Attempt(self.store, snapshot, written)
-            has_ended = self._run_attempt(call, attempt, deadline)
-            if not has_ended or call.is_done or not attempt.has_all_reads:
+            self._run_attempt(call, attempt)
+            if call.is_done:
+                continue
+            if not attempt.has_all_reads:
+                batch.restarted_calls.append(call)
                 continue
             read_set = {key: value for key, value in attempt.read_set.items() if key not in written}
             has_read_uncommitted = len(read_set) < len(attempt.read_set)

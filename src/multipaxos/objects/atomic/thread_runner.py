@@ -3,11 +3,16 @@ Runs atomic functions for the blocking client.
 
 Each call repeats a round of reading, running and committing, on its caller's thread. A round is a
 coroutine shared with the asyncio client, which ``run_blocking`` runs without an event loop.
+
+After a conflict on a key, the calls that use that key stand in a line. A worker thread then runs
+shared rounds for them, as the asyncio client's worker task does. So a caller that is interrupted,
+or runs out of time, disturbs nobody else.
 """
 
+import queue
 import threading
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 
@@ -22,50 +27,42 @@ from multipaxos.objects.atomic.call import AtomicCall
 from multipaxos.objects.atomic.runner import CALLS_PER_COMMIT_MAX, AtomicRunner
 from multipaxos.objects.store_protocol import AsyncStoreProtocol
 
+RUNNING_SECONDS_MAX = 0.05
+"""Once a round's functions have taken this long, the other calls wait for the next round."""
 
-class _Caller:
-    """The thread that has made *call*, while it stands in line for a busy key."""
 
-    def __init__(self, call: AtomicCall) -> None:
-        self.call = call
-        self.is_leading = False
-        self.wakeup = threading.Event()
-        self._attempts: deque[tuple[Attempt, threading.Event]] = deque()
-        """The attempts that it is asked to run, each with an event to set afterwards."""
+class _Mailbox:
+    """What the worker and a caller tell each other. Unlike an Event, it survives a Ctrl+C."""
 
-    def ask_to_run(self, attempt: Attempt, seconds: float) -> bool:
-        """Let the caller's thread run *attempt*; return whether that ended within *seconds*."""
-        has_ended = threading.Event()
-        self._attempts.append((attempt, has_ended))
-        self.wakeup.set()
-        # A caller ends its call before it declines, so it cannot miss an attempt that is awaited.
-        return not self.call.is_done and has_ended.wait(seconds)
+    def __init__(self) -> None:
+        self.to_caller: queue.SimpleQueue[Attempt | None] = queue.SimpleQueue()
+        """The attempts that the caller should run. None only wakes it."""
+        self.to_worker: queue.SimpleQueue[None] = queue.SimpleQueue()
+        """Has an item when an attempt has ended, and when the caller has left."""
 
-    def run_attempts(self) -> None:
-        """Run the attempts that were asked for, or decline them if the call has ended."""
-        while self._attempts:
-            attempt, has_ended = self._attempts[0]
-            if not self.call.is_done:
-                self.call.run_attempt(attempt)
-            has_ended.set()
-            self._attempts.popleft()
+
+@dataclass(slots=True)
+class _Line:
+    calls: dict[AtomicCall, None] = field(default_factory=dict)
+    """The calls that want one busy key, oldest first."""
+    worker: threading.Thread | None = None
 
 
 class ThreadAtomicRunner(AtomicRunner):
     """
-    After a conflict on a key, the threads that use that key stand in line, and share their commits.
+    Lets the threads that contend for a key share their commits.
 
-    The first in line leads the rounds for all. Each function still runs in its caller's thread,
-    because it may use that thread's locks, local variables and SQL connections.
+    Each function still runs in its caller's thread, because it may use that thread's locks, local
+    variables and SQL connections.
     """
 
     @override
     def after_fork(self) -> None:
         super().after_fork()
-        self._lines: dict[str, dict[AtomicCall, None]] = {}
-        """The calls that want each busy key, oldest first."""
-        self._callers: dict[AtomicCall, _Caller] = {}
-        """The caller of each call that stands in a line."""
+        self._lines: dict[str, _Line] = {}
+        """The line of each busy key."""
+        self._mailboxes: dict[AtomicCall, _Mailbox] = {}
+        """The mailbox of each call that stands in a line."""
         self._shared_key: str | None = None
         """The key of the last shared round. Its line is empty for a moment after each commit."""
 
@@ -74,9 +71,7 @@ class ThreadAtomicRunner(AtomicRunner):
         call = start_call()
         while not call.is_done:
             busy_keys = self._busy_keys(call)
-            if busy_keys and not call.listings:
-                self._stand_in_line(min(busy_keys), call)
-            else:
+            if call.listings or not (busy_keys and self._stand_in_line(min(busy_keys), call)):
                 run_blocking(self._run_round([call]))
         return call.result()
 
@@ -86,76 +81,94 @@ class ThreadAtomicRunner(AtomicRunner):
             return [*call.contended_keys]
         return keys
 
-    def _stand_in_line(self, key: str, call: AtomicCall) -> None:
-        """Return once *call* has ended, or has turned out to list keys, which it must do alone."""
-        caller = _Caller(call)
-        call.wake = caller.wakeup.set
+    # -- in the caller's thread --------------------------------------------------------------------
+
+    def _stand_in_line(self, key: str, call: AtomicCall) -> bool:
+        """Wait until *call* has ended, or is handed back. Return False if no worker can start."""
+        mailbox = _Mailbox()
+        call.wake = lambda: mailbox.to_caller.put(None)
+        call.read_failure = ""  # If its time runs out now, that is because of the other calls.
         try:
-            with self._lock:
-                self._callers[call] = caller
-                self._lines.setdefault(key, {})[call] = None
-            self._follow(key, caller)
-            while not (call.is_done or call.listings):
-                self._lead_round(key, caller)
+            if not self._join_line(key, call, mailbox):
+                return False
+            while call in self._mailboxes and not call.is_done:
+                attempt = mailbox.to_caller.get(timeout=max(0, call.deadline - self._now()))
+                if attempt is not None:
+                    call.run_attempt(attempt)
+                    mailbox.to_worker.put(None)
+        except queue.Empty:
+            self._time_out(call, key)
         except BaseException:
             with self._lock:
                 call.give_up()
             raise
         finally:
-            self._leave_line(key, caller)
+            mailbox.to_worker.put(None)
+        return True
 
-    def _follow(self, key: str, caller: _Caller) -> None:
-        """Run attempts for the leader, until the call has ended or is the first in its line."""
-        call = caller.call
-        while True:
-            caller.wakeup.clear()
-            caller.run_attempts()
-            with self._lock:
-                # The reply to a commit may take the rest of the time.
-                deadline = call.deadline if call.is_committing else call.commit_deadline
-                seconds_left = deadline - self._now()
-                if seconds_left <= 0 and call.is_committing:
-                    call.give_up()
-                elif seconds_left <= 0:
-                    reason = f"other threads were using {key!r} until the time was up"
-                    call.finish(RefusedError(f"the atomic function wrote nothing: {reason}"))
-                if call.is_done or next(iter(self._lines[key])) is call:
-                    return
-            caller.wakeup.wait(seconds_left)
-
-    def _lead_round(self, key: str, leader: _Caller) -> None:
-        leader.is_leading = True
+    def _time_out(self, call: AtomicCall, key: str) -> None:
         with self._lock:
-            calls = [*islice(self._lines[key], CALLS_PER_COMMIT_MAX)]
-        if len(calls) > 1:
-            self._shared_key = key
-        elif self._shared_key == key:
-            self._shared_key = None
-        if threading.current_thread() is threading.main_thread():
-            calls = [leader.call]  # A signal must not interrupt the commit of other threads' calls.
-        run_blocking(self._run_round([call for call in calls if not call.listings]))
-
-    def _leave_line(self, key: str, caller: _Caller) -> None:
-        with self._lock:
-            self._callers.pop(caller.call, None)
-            line = self._lines.get(key, {})
-            line.pop(caller.call, None)
-            if line:
-                next(iter(line)).wake()
+            if call.is_committing or call.read_failure:
+                call.give_up()
             else:
-                self._lines.pop(key, None)
-        caller.run_attempts()
+                reason = f"other threads were using {key!r} until the time was up"
+                call.finish(RefusedError(f"the atomic function wrote nothing: {reason}"))
+
+    def _join_line(self, key: str, call: AtomicCall, mailbox: _Mailbox) -> bool:
+        with self._lock:
+            line = self._lines.setdefault(key, _Line())
+            self._mailboxes[call] = mailbox
+            line.calls[call] = None
+            if line.worker is None or not line.worker.is_alive():
+                line.worker = threading.Thread(target=self._serve, args=(key, line), daemon=True)
+                try:
+                    line.worker.start()
+                except RuntimeError:  # The program is ending, or may have no more threads.
+                    del line.calls[call], self._mailboxes[call]
+                    return False
+        return True
+
+    # -- in the worker's thread --------------------------------------------------------------------
+
+    def _serve(self, key: str, line: _Line) -> None:
+        while calls := self._next_calls(key, line):
+            if len(calls) > 1:
+                self._shared_key = key
+            elif self._shared_key == key:
+                self._shared_key = None
+            run_blocking(self._run_round(calls))
+
+    def _next_calls(self, key: str, line: _Line) -> list[AtomicCall]:
+        """Hand back the calls that have ended or list keys, and return the next round's calls."""
+        with self._lock:
+            if line.worker is not threading.current_thread():
+                return []  # Its start was interrupted, and another worker has taken its place.
+            for call in [call for call in line.calls if call.is_done or call.listings]:
+                del line.calls[call], self._mailboxes[call]
+                call.wake()
+            if not line.calls:
+                del self._lines[key]
+            return [*islice(line.calls, CALLS_PER_COMMIT_MAX)]
 
     @override
-    def _run_attempt(self, call: AtomicCall, attempt: Attempt, deadline: float) -> bool:
-        caller = self._callers.get(call)
-        if caller is None or caller.is_leading:
-            return not call.is_done and super()._run_attempt(call, attempt, deadline)
-        return caller.ask_to_run(attempt, deadline - self._now())
+    def _in_running_order(self, calls: Sequence[AtomicCall]) -> Iterator[AtomicCall]:
+        ends_at = self._now() + RUNNING_SECONDS_MAX
+        for call in calls:
+            yield call
+            if self._now() > ends_at:
+                return
 
     @override
-    def _round_deadline(self, calls: Sequence[AtomicCall]) -> float:
-        return min(call.deadline for call in calls)  # The leader cannot return during a round.
+    def _run_attempt(self, call: AtomicCall, attempt: Attempt) -> None:
+        mailbox = self._mailboxes.get(call)
+        if mailbox is None:
+            call.run_attempt(attempt)
+            return
+        mailbox.to_caller.put(attempt)
+        try:
+            mailbox.to_worker.get(timeout=max(0, call.deadline - self._now()))
+        except queue.Empty:
+            call.give_up()
 
     @override
     async def _sleep(self, seconds: float) -> None:
