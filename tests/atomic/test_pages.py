@@ -69,6 +69,12 @@ def test_counting_and_popping_leave_out_reservations(orders):
         orders.popitem()
 
 
+def test_popitem_reads_no_other_values(orders, monkeypatch):
+    monkeypatch.setattr(listings, "AllItems", None)
+
+    assert orders.popitem() == ("ann/1", 1)
+
+
 def test_an_atomic_function_can_page_on(orders):
     @orders.store.atomic
     def read_all():

@@ -264,6 +264,19 @@ def test_a_flush_of_another_database_keeps_the_index(counts, store):
     assert counts["builds"] == 1
 
 
+@pytest.mark.parametrize("database", [0, 1])
+def test_a_large_write_keeps_the_index(counts, store, monkeypatch, database):
+    monkeypatch.setattr(key_orders, "CHUNK_ITEMS", 100)
+    client = store.cluster.connect(store.cluster.master, f"SELECT {database}")
+
+    client.ask("MSET", *(word for number in range(1500) for word in (f"big/new {number}", 1)))
+    store.cluster.run()
+    counts["visits"] = 0
+
+    assert store.call("COUNTPREFIX", "big/") == (2000 if database else 3500)
+    assert (counts["builds"], counts["visits"]) == (1, 0)
+
+
 def test_a_listing_does_not_wait_for_the_index(monkeypatch):
     cluster = Cluster()
     cluster.ask("MSET a/1 1 a/2 2 b 3")

@@ -115,6 +115,13 @@ async def read_page(send: Send, page: Page) -> Mapping[str, str]:
     return {key: items[key] for key in page.among(items)}
 
 
+async def read_page_keys(send: Send, page: Page) -> list[str]:
+    """Return the keys of *page*. Unlike :func:`read_page`, this never reads all values."""
+    with suppress(CommandError):
+        return [*items_of(await send(page.command))]
+    return page.among(await list_keys(send, page.prefix))
+
+
 async def scan_keys(send: Send, pattern: StrOrBytes) -> AsyncIterator[Any]:
     """Yield the keys that match *pattern*, fetched in batches."""
     last_key = None

@@ -37,6 +37,7 @@ from multipaxos.objects.listings import (
     list_keys,
     read_count,
     read_page,
+    read_page_keys,
     visible_keys,
 )
 from multipaxos.objects.loopless import FinishedCoroutine, is_loop_running
@@ -463,8 +464,10 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     def _first_keys(self, limit: int) -> list[str]:
         page = Page(self.prefix, limit=limit)
-        attempt = self._current_attempt()
-        keys = attempt.result_of(page) if attempt else run_blocking(read_page(self._send, page))
+        if attempt := self._current_attempt():
+            keys = attempt.result_of(page)
+        else:
+            keys = run_blocking(read_page_keys(self._send, page))
         return [key.removeprefix(self.prefix) for key in keys]
 
     def _overwrite(self, items: dict[str, V], ttl_ms: str | None) -> Any:

@@ -16,7 +16,7 @@ from multipaxos.recipes.queueing.inspection import (
     QueueStatus,
     find_queues,
 )
-from multipaxos.recipes.queueing.queue import living_queue_keys
+from multipaxos.recipes.queueing.queue import known_keys
 from multipaxos.stores.lazy_store import open_database
 from multipaxos.system.clock import wall_milliseconds
 
@@ -36,7 +36,7 @@ def read_queue_rows(*, scans_all_keys: bool) -> list[dict[str, Any]] | None:
     task_keys = {queue.key for queue in options.task_queues()}
     try:
         with closing(open_database(joined_store(), 0, READ_SECONDS)) as quick_store:
-            other_keys = find_queues(quick_store) if scans_all_keys else living_queue_keys()
+            other_keys = find_queues(quick_store) if scans_all_keys else known_keys.copy()
             keys = sorted(task_keys.union(other_keys))
             inspectors = [QueueInspector(quick_store, key) for key in keys]
             statuses = [

@@ -17,7 +17,6 @@ from datetime import timedelta
 from functools import partial
 from math import ceil, inf
 from typing import Any, Unpack, cast
-from weakref import WeakValueDictionary
 
 from typing_extensions import override
 
@@ -58,14 +57,9 @@ def _to_seconds(name: str, duration: object) -> float:
     return seconds
 
 
-_living_queues: "WeakValueDictionary[int, BaseQueue]" = WeakValueDictionary()
-"""The queues that this process has made, by their ``id``."""
-
-
-def living_queue_keys() -> set[str]:
-    """Return the keys of the queues that this process has made, and still refers to."""
-    queues = (reference() for reference in _living_queues.valuerefs())
-    return {queue.key for queue in queues if queue is not None}
+KNOWN_KEYS_MAX = 100
+known_keys: set[str] = set()
+"""The keys of the first queues that this process has made. Django's admin page shows these."""
 
 
 class BaseQueue(WorkerRecipe[QueueWorker]):
@@ -94,7 +88,8 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
         *retry_seconds*, and each further pause three times as long, up to a day.
         """
         super().__init__(store, key=key, **options)
-        _living_queues[id(self)] = self
+        if len(known_keys) < KNOWN_KEYS_MAX:
+            known_keys.add(self.key)
         check_count("attempts", attempts)
         retry_seconds = _to_seconds("retry_seconds", retry_seconds)
         if retry_seconds < 0:

@@ -35,7 +35,7 @@ class _Database:
     order: KeyOrder | None = None
     """None while it is being built."""
     dirty_keys: deque[str] = field(default_factory=deque)
-    """The keys that were added or removed since *order* was last updated."""
+    """The qualified keys that may have been added or removed since *order* was last updated."""
     cancel_job: Callable[[], None] | None = None
     """Cancels the job that builds or updates *order*; None if no such job runs."""
 
@@ -54,7 +54,7 @@ class KeyOrders:
 
     An index differs from the state only in its dirty keys. That holds because a link changes only
     the keys that it names, unless it flushes. The index is dropped at any other change: a flush of
-    its database, a catch-up, and a link with too many keys to look at in one step.
+    its database, or a catch-up.
     """
 
     def __init__(
@@ -103,22 +103,23 @@ class KeyOrders:
         if keys is None:
             keys = _named_keys(event)
         for database in [*self._databases.values()]:
-            if (
-                keys is None
-                or len(keys) > CHUNK_ITEMS
-                or database.number in event.flushed_databases
-            ):
+            if keys is None or database.number in event.flushed_databases:
                 self._drop(database)
             else:
                 self._mark_dirty(database, event, keys)
 
-    def _mark_dirty(self, database: _Database, link: AppliedCommands, keys: Iterable[str]) -> None:
+    def _mark_dirty(
+        self, database: _Database, link: AppliedCommands, keys: Collection[str]
+    ) -> None:
         before = database_entries(link.before, database.number)
         after = database_entries(link.after, database.number)
         dirty_keys = database.dirty_keys
-        for key in _keys_in(database.number, keys):
-            if (key in before) != (key in after):
-                dirty_keys.append(key)
+        if len(keys) <= CHUNK_ITEMS:
+            prefix = DATABASE_PREFIXES[database.number]
+            own_keys = _keys_in(database.number, keys)
+            dirty_keys += [prefix + key for key in own_keys if (key in before) != (key in after)]
+        elif after is not before:
+            dirty_keys += keys  # They are too many to look at in one step.
         if len(dirty_keys) > CHUNK_ITEMS + len(after):
             self._drop(database)  # The updates do not keep up, and a new index would cost less.
         elif len(dirty_keys) >= KEYS_PER_STEP and database.cancel_job is None:
@@ -163,8 +164,8 @@ class KeyOrders:
     def _update_some(self, database: _Database) -> None:
         assert database.order is not None, "it has been built"
         entries = database_entries(self._state, database.number)
-        for _ in range(min(UPDATES_PER_STEP, len(database.dirty_keys))):
-            key = database.dirty_keys.popleft()
+        count = min(UPDATES_PER_STEP, len(database.dirty_keys))
+        for key in _keys_in(database.number, [database.dirty_keys.popleft() for _ in range(count)]):
             database.order.update(key, is_stored=key in entries)
 
 
