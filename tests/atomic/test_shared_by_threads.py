@@ -15,6 +15,11 @@ from multipaxos.objects.atomic import thread_runner
 FOLLOWERS = 6
 
 
+def make_busy(store, key, function=None):
+    """Let the next calls on *key*, and those of *function*, stand in line."""
+    store._atomic_runner._last_shared = thread_runner._SharedRound(key, function)  # noqa: SLF001
+
+
 class Line:
     """A line for the key ``n``. Its first call stays in its attempt until :meth:`open`."""
 
@@ -35,7 +40,7 @@ class Line:
             return execute(command, seconds)
 
         self.runner._execute = record_commit  # noqa: SLF001
-        self.runner._shared_key = "n"  # noqa: SLF001 - as after a conflict
+        make_busy(store, "n")
         is_leading = threading.Event()
         self.first = self.join(lambda: (is_leading.set(), self._gate.wait()))
         is_leading.wait()
@@ -199,13 +204,25 @@ def test_an_interrupted_caller_disturbs_nobody_else(line, interruption):
     assert (other.result(), line.numbers["n"]) == (2, 2)
 
 
+def test_a_function_leaves_the_line_once_it_uses_other_keys(store):
+    """Otherwise its calls would run one after the other for ever."""
+    add = atomic_incrementer(store)
+    make_busy(store, "n", add.__wrapped__)
+
+    assert add("other") == 1
+
+    runner = store._atomic_runner  # noqa: SLF001
+    wait_for("the worker to end", lambda: not runner._lines)  # noqa: SLF001
+    assert runner._last_shared is None  # noqa: SLF001
+
+
 def test_a_call_runs_alone_if_no_thread_can_start(store, monkeypatch):
     def refuse(_thread):
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
     add = atomic_incrementer(store)
     assert add("n") == 1
-    store._atomic_runner._shared_key = "n"  # noqa: SLF001 - as after a conflict
+    make_busy(store, "n")
     monkeypatch.setattr(threading.Thread, "start", refuse)
 
     assert add("n") == 2

@@ -5,7 +5,7 @@ Concurrent calls are batched into rounds: one read, an attempt of each call, and
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable
 from functools import WRAPPER_ASSIGNMENTS, partial, update_wrapper, wraps
 from itertools import islice
 from types import MethodType
@@ -15,9 +15,6 @@ from typing_extensions import override
 
 from multipaxos.objects.atomic.call import AtomicCall
 from multipaxos.objects.atomic.runner import CALLS_PER_COMMIT_MAX, AtomicRunner
-
-BACKOFF_SLICE_SECONDS_MAX = 0.1
-"""The longest time for which the backoff of some calls delays the other calls."""
 
 _FUNCTION_ATTRIBUTES = "__code__", "__defaults__", "__kwdefaults__"
 
@@ -127,13 +124,8 @@ class AsyncAtomicRunner(AtomicRunner):
             call.wake()
 
     @override
-    async def _back_off(self, calls: Sequence[AtomicCall], seconds: float) -> None:
-        backing_off = set(calls)
-        while seconds > 0:
-            await self._sleep(min(seconds, BACKOFF_SLICE_SECONDS_MAX))
-            seconds -= BACKOFF_SLICE_SECONDS_MAX
-            if any(call not in backing_off and not call.is_done for call in self._calls):
-                return
+    def _calls_left_to_workers(self) -> Iterable[AtomicCall]:
+        return self._calls
 
     @override
     async def _sleep(self, seconds: float) -> None:

@@ -63,6 +63,8 @@ RESERVATION_BACKOFF_FACTOR = 48
 """A failed reservation shows heavy contention, so the backoff lasts up to this many rounds."""
 BACKOFF_FRACTION_MAX = 0.4
 """The longest backoff after a failed reservation, as a fraction of the timeout."""
+BACKOFF_SLICE_SECONDS_MAX = 0.1
+"""The longest time for which the backoff of some calls delays the other calls."""
 OUTAGE_PAUSE_SECONDS = 0.05
 RESERVATION_SECONDS_MIN = 0.1
 """A reservation lasts this long, plus twice the duration of the last round."""
@@ -126,6 +128,10 @@ class AtomicRunner(ABC):
     @abstractmethod
     async def _sleep(self, seconds: float) -> None:
         """Wait for *seconds*."""
+
+    @abstractmethod
+    def _calls_left_to_workers(self) -> Iterable[AtomicCall]:
+        """Return the calls that wait for shared rounds."""
 
     def _in_running_order(self, calls: Sequence[AtomicCall]) -> Iterable[AtomicCall]:
         """Return those *calls* that run in this round."""
@@ -228,9 +234,15 @@ class AtomicRunner(ABC):
         backoff_max = min(CONFLICT_BACKOFF_FACTOR * round_seconds, CONFLICT_BACKOFF_SECONDS_MAX)
         return self._rng.uniform(0, backoff_max)
 
-    async def _back_off(self, calls: Sequence[AtomicCall], seconds: float) -> None:  # noqa: ARG002 - for the subclass
-        """Let *calls* wait for *seconds* before their next attempt."""
-        await self._sleep(seconds)
+    async def _back_off(self, calls: Sequence[AtomicCall], seconds: float) -> None:
+        """Let *calls* wait for *seconds* before their next attempt, unless others wait for them."""
+        backing_off = set(calls)
+        while seconds > 0:
+            await self._sleep(min(seconds, BACKOFF_SLICE_SECONDS_MAX))
+            seconds -= BACKOFF_SLICE_SECONDS_MAX
+            others = (call for call in self._calls_left_to_workers() if call not in backing_off)
+            if not all(call.is_done for call in others):
+                return
 
     async def _find_invalid_reservations(self, calls: Sequence[AtomicCall], send: Send) -> None:
         keys = {write.key for call in calls for write in call.writes}

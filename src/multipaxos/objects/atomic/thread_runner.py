@@ -11,10 +11,10 @@ or runs out of time, disturbs nobody else.
 
 import queue
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 from typing_extensions import override
 
@@ -48,6 +48,13 @@ class _Line:
     worker: threading.Thread | None = None
 
 
+class _SharedRound(NamedTuple):
+    """A round in which all calls have read *key*. The next calls of *function* probably will."""
+
+    key: str
+    function: Callable[..., Any]
+
+
 class ThreadAtomicRunner(AtomicRunner):
     """
     Lets the threads that contend for a key share their commits.
@@ -63,8 +70,8 @@ class ThreadAtomicRunner(AtomicRunner):
         """The line of each busy key."""
         self._mailboxes: dict[AtomicCall, _Mailbox] = {}
         """The mailbox of each call that stands in a line."""
-        self._shared_key: str | None = None
-        """The key of the last shared round. Its line is empty for a moment after each commit."""
+        self._last_shared: _SharedRound | None = None
+        """The last round with several calls. Their line is empty for a moment after each commit."""
 
     @override
     def _call(self, start_call: Callable[[], AtomicCall]) -> Any:
@@ -76,7 +83,10 @@ class ThreadAtomicRunner(AtomicRunner):
         return call.result()
 
     def _busy_keys(self, call: AtomicCall) -> list[str]:
-        keys = [key for key in call.read_set if key in self._lines or key == self._shared_key]
+        shared = self._last_shared
+        if shared and (call.function is shared.function or shared.key in call.read_set):
+            return [shared.key]
+        keys = [key for key in call.read_set if key in self._lines]
         if not keys and call.conflict_count:
             return [*call.contended_keys]
         return keys
@@ -132,11 +142,12 @@ class ThreadAtomicRunner(AtomicRunner):
 
     def _serve(self, key: str, line: _Line) -> None:
         while calls := self._next_calls(key, line):
-            if len(calls) > 1:
-                self._shared_key = key
-            elif self._shared_key == key:
-                self._shared_key = None
             run_blocking(self._run_round(calls))
+            readers = [call for call in calls if key in call.read_set]
+            if len(readers) == len(calls) > 1:
+                self._last_shared = _SharedRound(key, calls[0].function)
+            elif self._last_shared and self._last_shared.key == key:
+                self._last_shared = None
 
     def _next_calls(self, key: str, line: _Line) -> list[AtomicCall]:
         """Hand back the calls that have ended or list keys, and return the next round's calls."""
@@ -149,6 +160,10 @@ class ThreadAtomicRunner(AtomicRunner):
             if not line.calls:
                 del self._lines[key]
             return [*islice(line.calls, CALLS_PER_COMMIT_MAX)]
+
+    @override
+    def _calls_left_to_workers(self) -> Iterable[AtomicCall]:
+        return self._mailboxes.copy()
 
     @override
     def _in_running_order(self, calls: Sequence[AtomicCall]) -> Iterator[AtomicCall]:
