@@ -50,6 +50,7 @@ def our_calls(store: Store) -> dict[str, Callable[[], Any]]:
         "iteration": lambda: [*iter(small)],
         "`copy`": small.copy,
         "`len` and `copy` in an atomic function": store.atomic(lambda: (small.copy(), len(small))),
+        "`update`, which lists nothing": lambda: scratch.update(TEN),
         "`update` and `popitem`": lambda: (scratch.update(TEN), scratch.popitem()),
         "`update` and `clear`": lambda: (scratch.update(TEN), scratch.clear()),
         "`scan`": lambda: [*store.scan("small/*")],
