@@ -8,16 +8,22 @@ import pytest
 from harness.live.programs import wait_for
 from tests.atomic.test_calls import atomic_incrementer
 
-from multipaxos import RefusedError, ReplicatedDict, UnknownOutcomeError
+from multipaxos import NotReachableError, RefusedError, ReplicatedDict, UnknownOutcomeError
 from multipaxos.machines.pipelines import TRANSACTION
 from multipaxos.objects.atomic import thread_runner
 
 FOLLOWERS = 6
 
 
-def make_busy(store, key, function=None):
-    """Let the next calls on *key*, and those of *function*, stand in line."""
-    store._atomic_runner._last_shared = thread_runner._SharedRound(key, function)  # noqa: SLF001
+def make_busy(store, key):
+    """Let the next call on *key* stand in line, as after a conflict."""
+    runner = store._atomic_runner  # noqa: SLF001
+
+    def busy_once(_call):
+        del runner._busy_keys  # noqa: SLF001
+        return [key]
+
+    runner._busy_keys = busy_once  # noqa: SLF001
 
 
 class Line:
@@ -63,8 +69,7 @@ class Line:
 
     @property
     def waiting(self):
-        line = self.runner._lines.get("n")  # noqa: SLF001
-        return [*line.calls] if line else []
+        return [*self.runner._lines.get("n", ())]  # noqa: SLF001
 
     def open(self):
         self._gate.set()
@@ -204,26 +209,51 @@ def test_an_interrupted_caller_disturbs_nobody_else(line, interruption):
     assert (other.result(), line.numbers["n"]) == (2, 2)
 
 
-def test_a_function_leaves_the_line_once_it_uses_other_keys(store):
-    """Otherwise its calls would run one after the other for ever."""
-    add = atomic_incrementer(store)
-    make_busy(store, "n", add.__wrapped__)
+def test_the_same_function_on_another_key_does_not_wait(line):
+    add = atomic_incrementer(line.store)
+    waiting = line.call(lambda: add("n"))
 
     assert add("other") == 1
+    assert not waiting.done()
 
-    runner = store._atomic_runner  # noqa: SLF001
-    wait_for("the worker to end", lambda: not runner._lines)  # noqa: SLF001
-    assert runner._last_shared is None  # noqa: SLF001
+
+def test_a_read_without_an_answer_is_not_blamed_on_other_threads(line):
+    future = line.join()
+    execute = line.runner._execute  # noqa: SLF001
+
+    def outlast_caller(command, seconds):
+        if command[0] == "GET":
+            line.let_time_run_out()
+            wait([future])
+        return execute(command, seconds)
+
+    line.runner._execute = outlast_caller  # noqa: SLF001
+    line.open()
+
+    assert isinstance(future.exception(), NotReachableError)
+
+
+def test_the_calls_of_a_worker_that_is_killed_go_on(line):
+    future = line.join()
+
+    def kill_once(_calls):
+        del line.runner._run_round  # noqa: SLF001
+        raise SystemExit
+
+    line.runner._run_round = kill_once  # noqa: SLF001
+    line.open()
+
+    assert (line.first.result(), future.result()) == (1, 2)
 
 
 def test_a_call_runs_alone_if_no_thread_can_start(store, monkeypatch):
-    def refuse(_thread):
+    def refuse(_work):
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
     add = atomic_incrementer(store)
     assert add("n") == 1
     make_busy(store, "n")
-    monkeypatch.setattr(threading.Thread, "start", refuse)
+    monkeypatch.setattr(thread_runner, "start_daemon", refuse)
 
     assert add("n") == 2
 

@@ -29,6 +29,7 @@ from multipaxos.objects.codecs.origin_registry import ORIGIN_REGISTRY
 from multipaxos.objects.listings import Listing
 
 NOT_PLAIN_FUNCTION_MESSAGE = "an atomic function must be a plain def, without async, await or yield"
+NOT_READ_IN_TIME = "its keys could not be read in time"
 
 CONFLICTS_BEFORE_RESERVING = 3
 """After this many conflicts, a call reserves the keys that it has seen others change."""
@@ -119,7 +120,7 @@ class AtomicCall:
     """The keys that have changed between two attempts."""
     round_seconds: float = 0.0
     """How long the last round of reading, running and committing took."""
-    read_failure: str = "its keys could not be read in time"
+    read_failure: str = NOT_READ_IN_TIME
     """Why the read has not succeeded; empty once it has."""
     reservation_error: str = ""
     """Why the servers refused a reservation, if they did."""

@@ -40,6 +40,7 @@ from multipaxos.objects.atomic.attempt import (
 )
 from multipaxos.objects.atomic.call import (
     NOT_PLAIN_FUNCTION_MESSAGE,
+    NOT_READ_IN_TIME,
     AtomicCall,
     make_argument_copier,
 )
@@ -280,6 +281,8 @@ class AtomicRunner(ABC):
                 keys |= dict.fromkeys(self._prefetch_keys)
             # A commit cannot check that no key was added, so only an unbatched call may list keys.
             listings = [*calls[0].listings] if len(calls) == 1 else []
+            for call in calls:
+                call.read_failure = call.read_failure or NOT_READ_IN_TIME
             snapshot = await requests.read_snapshot(send, keys, listings)
             for call in calls:
                 call.read_failure = ""

@@ -12,9 +12,10 @@ or runs out of time, disturbs nobody else.
 import queue
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
-from typing import Any, NamedTuple
+from math import inf
+from typing import Any, TypeAlias
 
 from typing_extensions import override
 
@@ -26,9 +27,16 @@ from multipaxos.objects.atomic.attempt import Attempt
 from multipaxos.objects.atomic.call import AtomicCall
 from multipaxos.objects.atomic.runner import CALLS_PER_COMMIT_MAX, AtomicRunner
 from multipaxos.objects.store_protocol import AsyncStoreProtocol
+from multipaxos.system.threads import start_daemon
 
 RUNNING_SECONDS_MAX = 0.05
 """Once a round's functions have taken this long, the other calls wait for the next round."""
+REJOIN_SECONDS_MAX = 0.2
+"""
+After a shared round, an empty line stays open for two such rounds, but at most this long. Its
+callers often call again, and may have to read other keys before they reach the busy one.
+"""
+POLL_SECONDS = 0.002
 
 
 class _Mailbox:
@@ -41,18 +49,8 @@ class _Mailbox:
         """Has an item when an attempt has ended, and when the caller has left."""
 
 
-@dataclass(slots=True)
-class _Line:
-    calls: dict[AtomicCall, None] = field(default_factory=dict)
-    """The calls that want one busy key, oldest first."""
-    worker: threading.Thread | None = None
-
-
-class _SharedRound(NamedTuple):
-    """A round in which all calls have read *key*. The next calls of *function* probably will."""
-
-    key: str
-    function: Callable[..., Any]
+_Line: TypeAlias = dict[AtomicCall, None]
+"""The calls that want one busy key, oldest first. A line has one worker, and ends with it."""
 
 
 class ThreadAtomicRunner(AtomicRunner):
@@ -70,8 +68,6 @@ class ThreadAtomicRunner(AtomicRunner):
         """The line of each busy key."""
         self._mailboxes: dict[AtomicCall, _Mailbox] = {}
         """The mailbox of each call that stands in a line."""
-        self._last_shared: _SharedRound | None = None
-        """The last round with several calls. Their line is empty for a moment after each commit."""
 
     @override
     def _call(self, start_call: Callable[[], AtomicCall]) -> Any:
@@ -83,9 +79,6 @@ class ThreadAtomicRunner(AtomicRunner):
         return call.result()
 
     def _busy_keys(self, call: AtomicCall) -> list[str]:
-        shared = self._last_shared
-        if shared and (call.function is shared.function or shared.key in call.read_set):
-            return [shared.key]
         keys = [key for key in call.read_set if key in self._lines]
         if not keys and call.conflict_count:
             return [*call.contended_keys]
@@ -126,40 +119,47 @@ class ThreadAtomicRunner(AtomicRunner):
 
     def _join_line(self, key: str, call: AtomicCall, mailbox: _Mailbox) -> bool:
         with self._lock:
-            line = self._lines.setdefault(key, _Line())
-            self._mailboxes[call] = mailbox
-            line.calls[call] = None
-            if line.worker is None or not line.worker.is_alive():
-                line.worker = threading.Thread(target=self._serve, args=(key, line), daemon=True)
+            line = self._lines.get(key)
+            if line is None:
+                line = {}
                 try:
-                    line.worker.start()
+                    start_daemon(partial(self._serve, key, line))
                 except RuntimeError:  # The program is ending, or may have no more threads.
-                    del line.calls[call], self._mailboxes[call]
                     return False
+                self._lines[key] = line
+            self._mailboxes[call] = mailbox
+            line[call] = None
         return True
 
     # -- in the worker's thread --------------------------------------------------------------------
 
     def _serve(self, key: str, line: _Line) -> None:
-        while calls := self._next_calls(key, line):
-            run_blocking(self._run_round(calls))
-            readers = [call for call in calls if key in call.read_set]
-            if len(readers) == len(calls) > 1:
-                self._last_shared = _SharedRound(key, calls[0].function)
-            elif self._last_shared and self._last_shared.key == key:
-                self._last_shared = None
+        open_until = -inf
+        try:
+            while calls := self._next_calls(key, line):
+                run_blocking(self._run_round(calls))
+                if len(calls) > 1:
+                    open_until = self._now() + min(2 * calls[0].round_seconds, REJOIN_SECONDS_MAX)
+                while self._now() < open_until and all(call.is_done for call in line.copy()):
+                    run_blocking(self._sleep(POLL_SECONDS))
+        finally:
+            # gevent can kill a worker, and its line must not block the key then.
+            with self._lock:
+                self._hand_back([*line], key, line)
 
     def _next_calls(self, key: str, line: _Line) -> list[AtomicCall]:
         """Hand back the calls that have ended or list keys, and return the next round's calls."""
         with self._lock:
-            if line.worker is not threading.current_thread():
-                return []  # Its start was interrupted, and another worker has taken its place.
-            for call in [call for call in line.calls if call.is_done or call.listings]:
-                del line.calls[call], self._mailboxes[call]
-                call.wake()
-            if not line.calls:
-                del self._lines[key]
-            return [*islice(line.calls, CALLS_PER_COMMIT_MAX)]
+            self._hand_back([call for call in line if call.is_done or call.listings], key, line)
+            return [*islice(line, CALLS_PER_COMMIT_MAX)]
+
+    def _hand_back(self, calls: Iterable[AtomicCall], key: str, line: _Line) -> None:
+        """Leave *calls* to their callers, and close the *line* if it is empty then."""
+        for call in calls:
+            del line[call], self._mailboxes[call]
+            call.wake()
+        if not line and self._lines.get(key) is line:
+            del self._lines[key]
 
     @override
     def _calls_left_to_workers(self) -> Iterable[AtomicCall]:
