@@ -4,6 +4,7 @@ from collections.abc import Generator
 from typing import TypeVar
 
 import pytest
+from tests.chain.support import ManualReplica
 
 from multipaxos.machines import pipelines
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
@@ -19,6 +20,8 @@ from multipaxos.machines.keyspace.incremental_scan import (
     ScanIndex,
     sort_incrementally,
 )
+from multipaxos.machines.keyspace.key_order import KeyOrder
+from multipaxos.machines.keyspace.recipe_formats import RESERVATION_SUFFIX
 from multipaxos.machines.maps import Map
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.texts.sizes import REPLY_TOO_LONG
@@ -150,3 +153,34 @@ def test_a_page_without_an_index_has_the_first_keys(monkeypatch, count, reverse)
     options = ("AFTER", live_keys[9], *["REV"] * reverse)
 
     assert read(("KEYPAGE", "key *", str(count), *options)) == tuple(live_keys[10:][:count])
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("COUNTPREFIX", "key 1"),
+        ("COUNTPREFIX", ""),
+        ("KEYPAGE", "key *7 é", "5", "AFTER", "key 2"),
+        ("KEYPAGE", "key*", "5", "REV", "WITHVALUES"),
+        ("KEYPAGE", "key 299*", "50"),
+        ("KEYS", "key 29*"),
+    ],
+    ids=" ".join,
+)
+def test_an_index_changes_no_result(command: Command) -> None:
+    reservation = f"key 1{RESERVATION_SUFFIX}"
+    state = STATE.set(reservation, "1")
+    order = KeyOrder()
+    for key in (*state, "key 1 that was deleted"):
+        order.update(key, is_stored=True)
+    order.update("key 1 that was deleted", is_stored=False)
+    indexes = Indexes(for_listings={0: order.frozen(maybe_expired=[*state, "key 1 gone"])})
+
+    result, _ = run_to_completion(read_incrementally(Dictionary().at(NOW), state, command, indexes))
+
+    assert result == DICTIONARY.at(NOW).apply(state, command)[1]
+
+
+def test_a_server_without_the_expiry_strategy_does_not_know_what_has_expired() -> None:
+    """A count must then visit its keys."""
+    assert ManualReplica().replica.keys_to_remove(1000) is None

@@ -35,7 +35,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.applying import apply_within_quota
 from multipaxos.machines.execution.arguments import decode_command
 from multipaxos.machines.internal_errors import INTERNAL_ERROR, INTERNAL_ERROR_TEXT, reraise_bugs
-from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.keyed_machine import COMMANDS, LOCAL_COMMANDS
 from multipaxos.machines.pipelines import (
     pack_conditional_transaction,
     pack_pipeline,
@@ -120,7 +120,11 @@ def test_a_bug_in_a_command_fails_its_request_and_changes_nothing(
     store.cluster.run(0.1)
     before = replicas[0].snapshot.value
 
+    refused = LOCAL_COMMANDS if path in ("transaction", "after WATCH") else ()
+
     for name in MACHINE_COMMANDS:
+        if name in refused:
+            continue  # It never runs on this path: see tests/runtime/test_key_orders.py.
         raw_command, _ = EXAMPLES[name]
         commands = [raw_command]
         if path not in NON_ATOMIC_PATHS and name != "SETNX":
