@@ -264,7 +264,7 @@ def test_an_import_does_not_wait_and_a_call_names_the_missing_replica(machine: H
     program = """
 store = join(timeout_seconds=1)
 settings = Configuration(store, prefix="settings/", json=False)
-print("imported")
+print("imported\\n", end="")  # One write, so that no warning can come in between.
 until_it_works(lambda: settings.get("colour"))
 """
     process = machine.start(

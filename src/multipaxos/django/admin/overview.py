@@ -29,7 +29,7 @@ STATUS_SECONDS = 1.5
 SCHEDULES_SECONDS = 3.0
 
 
-def read_overview(*, shows_all_queues: bool) -> dict[str, Any]:
+def read_overview(*, shows_all_queues: bool = False) -> dict[str, Any]:
     """Return the context of the page's template."""
     responses = fetch_statuses(join_now(), STATUS_SECONDS)
     alarms = [*alarm_sentences(responses), *warning_sentences(responses)]

@@ -23,11 +23,15 @@ from multipaxos.instruments.simulation.workloads.redis.command_generator import 
 from multipaxos.machines.keyspace.databases import database_numbers
 from multipaxos.machines.keyspace.entries import as_entries
 
+LISTINGS: Sequence[RawCommand] = (
+    (b"KEYS", b"*"),
+    (b"KEYPAGE", b"*", b"200", b"REV"),
+    (b"COUNTPREFIX", b""),
+)
+"""Three views of all keys. The last two come from the server's index."""
 READS_OF_ALL_KEYS: tuple[tuple[str, Sequence[RawCommand]], ...] = (
-    ("alone", [(b"KEYS", b"*")]),
+    ("alone", LISTINGS),
     ("alone", [(b"SCAN", b"0", b"COUNT", b"200")]),
-    ("alone", [(b"KEYPAGE", b"*", b"200", b"REV")]),
-    ("alone", [(b"COUNTPREFIX", b"")]),
     ("backup", [BACKUP, NEXT_BACKUP_CHUNK]),
 )
 """Reads that take other code paths, as (operation kind, requests). "alone" is a single command."""
@@ -71,6 +75,8 @@ class StaleReadProber:
             database, key = self._rng.choice(changed)
             if self._rng.random() < ALL_KEYS_READ_FRACTION:
                 kind, requests = self._rng.choice(READS_OF_ALL_KEYS)
+                if requests is LISTINGS:
+                    requests = [LISTINGS[learned % len(LISTINGS)]]  # They take turns.
             else:
                 kind = "alone"
                 requests = [(b"EXISTS", key)]
