@@ -39,7 +39,9 @@ def test_delete_pattern_deletes_the_matches_and_long_keys_of_its_alias_and_versi
     project.configure(ALIASES)
 
     project.run_script("""
-cache_requests.KEYS_PER_SCAN = 2
+from multipaxos.objects import listings
+
+cache_requests.KEYS_PER_DELETE = listings.KEYS_PER_BATCH = 2
 keys = ["user:1", "user:22", "user:é", "other", "x" * 300]
 for alias in caches:
     caches[alias].set_many(dict.fromkeys(keys, 1))

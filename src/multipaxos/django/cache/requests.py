@@ -22,8 +22,8 @@ PREFIX = b"django-cache/"
 MARKER_PREFIX = PREFIX + b"#added/"
 """No entry begins with this, because its alias's LOCATION is percent-encoded."""
 KEYS_PER_REQUEST = 500
-KEYS_PER_SCAN = 1000
-"""Few enough that other requests hardly wait for a step of a scan."""
+KEYS_PER_DELETE = 1000
+"""Few enough that other requests hardly wait for one deletion."""
 BYTES_PER_REQUEST = 2**18
 """A request with several entries ends once it has this size, and then counts as large."""
 SLOWEST_BYTES_PER_SECOND = 2**20
@@ -77,8 +77,8 @@ def call_if_exists(name: str, key: Any, *arguments: Any) -> Any:
 def delete_entries(names: Sequence[bytes]) -> int:
     """Delete any number of entries with their markers, and return how many have existed."""
     deleted_count = 0
-    for start in range(0, len(names), KEYS_PER_SCAN):
-        batch = names[start : start + KEYS_PER_SCAN]
+    for start in range(0, len(names), KEYS_PER_DELETE):
+        batch = names[start : start + KEYS_PER_DELETE]
         counts = cache_store.transaction({}, ("DEL", *batch), ("DEL", *map(marker_of, batch)))
         assert counts is not None, "it has no condition"
         deleted_count += counts[0]
@@ -89,7 +89,7 @@ def delete_matching(pattern: bytes) -> int:
     """Delete the entries that match *pattern*, and return their number."""
     deleted_count = 0
     names = cache_store.scan(pattern)
-    while batch := [*islice(names, KEYS_PER_SCAN)]:
+    while batch := [*islice(names, KEYS_PER_DELETE)]:
         deleted_count += delete_entries(batch)
     # The scan misses entries whose deletion by somebody else still waits for local copies.
     _write_nothing()

@@ -9,7 +9,7 @@ The function gets the keyspace and the parsed arguments. It may change only the 
 line names, unless it clears whole databases, as FLUSHDB does. If it fails, or stores a value that
 is too large, its writes are undone.
 
-A function that visits all keys is a generator, which may be paused at each ``yield``.
+A function that may visit all keys is a generator, which may be paused at each ``yield``.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -141,7 +141,7 @@ class Declaration:
     form: CommandForm = field(init=False)
     """Its arity and key positions."""
     scans_keys: bool = field(init=False)
-    """Whether its function is a generator that visits all keys, and can be paused on the way."""
+    """Whether its function is a generator that may visit all keys, and can be paused."""
     builds_values: bool = field(init=False)
     """Whether it may store a long value that is not one of its arguments, as APPEND does."""
     fast_path_length: int = field(init=False)

@@ -67,7 +67,7 @@ def read_incrementally(
     """
     Run *read*, a read-only command or pipeline, as a generator that pauses after each short step.
 
-    Only a command that visits all keys can pause. If any other command is slow, the result is
+    Only a command that may visit all keys can pause. If any other command is slow, the result is
     READ_TOO_SLOW. With *bytes_max*, the read may instead take any time, and that much memory.
     """
     keyspace = machine.keyspace_of(state)

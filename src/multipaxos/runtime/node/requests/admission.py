@@ -6,7 +6,7 @@ The cost of each request is estimated once, when it arrives. There are three kin
 - A *cheap* request is handed over at once.
 - A *costly* request may have to wait for an admission slot (:mod:`.admission_queue`). Reads and
   writes have a queue each, so that neither waits for the other.
-- A read of all keys, such as KEYS, bypasses the queue, because it runs in short time slices.
+- A listing of keys, such as KEYS, bypasses the queue, because it runs in short time slices.
 
 Where a costly read is answered depends on this server's role.
 

@@ -1,7 +1,7 @@
 """
 Runs costly reads on a server's own state, instead of forwarding them to the master.
 
-These are the reads that visit all keys, need much processor time, or fetch large values.
+These are the reads that may visit all keys, need much processor time, or fetch large values.
 """
 
 from collections.abc import Callable, Collection
@@ -104,7 +104,7 @@ class CostlyReads:
         """
         Return whether *command* must always be answered from this server's own state.
 
-        That is true of commands that visit all keys. It is also true of PRESENT, the read that
+        That is true of commands that may visit all keys. It is also true of PRESENT, the read that
         starts a WATCH, which must see the state between two links. If that read went through the
         chain, it could see a state in which a link is only partly applied.
         """
