@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf, isfinite
 from random import Random
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple, Self, TypeAlias
 
 from multipaxos.chain.successor_chains import SuccessorChain, origin_of
 from multipaxos.client.discovery.chain_record import ChainRecord
@@ -44,6 +44,33 @@ QUICK_ANSWER_SECONDS = 0.3
 ID_LENGTH_MAX = 40
 """The maximum length of a client id, which is the client's name plus a random suffix."""
 NAME_LENGTH_MAX = 23
+
+OnExtension: TypeAlias = Callable[[float], None]
+"""
+Told of the seconds by which an arriving reply has moved a call's deadline.
+
+Where None is given in its place, the deadline is strict, and no reply moves it.
+"""
+
+
+def ignore_extension(_seconds: float) -> None:
+    """Let a reply move the deadline of a call that has no other timer to adjust."""
+
+
+class ExtensibleTimeout(float):
+    """
+    The timeout of one call, which excludes the time in which a reply arrives.
+
+    A store's own timeout does that too, whereas a plain number for one call is strict.
+    """
+
+    on_extension: OnExtension
+
+    def __new__(cls, seconds: float, on_extension: OnExtension = ignore_extension) -> Self:
+        """Return a timeout of *seconds*, which reports its extensions to *on_extension*."""
+        timeout = super().__new__(cls, seconds)
+        timeout.on_extension = on_extension
+        return timeout
 
 
 class Identity(NamedTuple):
@@ -274,6 +301,7 @@ class Attempts:
     clock: Callable[[], float]
     pause: Callable[[float], Awaitable[None]]
     rng: Random
+    on_extension: OnExtension | None = None
     tried: set[Endpoint] = field(default_factory=set)
     """The servers that have failed in this round."""
     attempt_timeout_seconds: float = ATTEMPT_TIMEOUT_SECONDS
@@ -290,6 +318,7 @@ class Attempts:
     """
     _round_began_at: float = field(init=False)
     _attempt_began_at: float = field(init=False)
+    _attempt_deadline: float = field(init=False)
 
     def __post_init__(self) -> None:
         self._round_began_at = self.clock()
@@ -329,14 +358,32 @@ class Attempts:
             initial_seconds_per_server = total_seconds / len(self.servers.endpoints)
             seconds_per_server = max(seconds_per_server, initial_seconds_per_server)
             seconds = min(self.attempt_timeout_seconds, seconds_per_server)
-        return server, min(now + seconds, self.deadline)
+        self._attempt_deadline = min(now + seconds, self.deadline)
+        return server, self._attempt_deadline
+
+    def extend(self, earned_seconds: float) -> float:
+        """
+        Give back up to *earned_seconds* that this attempt has used, and return its new deadline.
+
+        The call gets them back too, unless its deadline is strict. An attempt never has more time
+        left than it began with, so a server that falls silent is left as soon as any other.
+        """
+        seconds = min(earned_seconds, self.clock() - self._attempt_began_at)
+        if self.on_extension is not None:
+            self.began_at += seconds
+            self.deadline += seconds
+            self.on_extension(seconds)
+        self._round_began_at += seconds
+        self._attempt_began_at += seconds
+        self._attempt_deadline = min(self._attempt_deadline + seconds, self.deadline)
+        return self._attempt_deadline
 
     def record_success(self) -> None:
         """Record that the request was answered."""
         if self.servers.are_slow and self.clock() - self.began_at < QUICK_ANSWER_SECONDS:
             self.servers.are_slow = False
 
-    def record_silence(self, server: Endpoint, attempt_deadline: float) -> None:
+    def record_silence(self, server: Endpoint) -> None:
         """
         Record that *server* did not reply, and decide whether it is only overloaded.
 
@@ -345,10 +392,10 @@ class Attempts:
         before any attempt has failed.
         """
         now = self.clock()
-        midpoint = (self._attempt_began_at + attempt_deadline) / 2
+        midpoint = (self._attempt_began_at + self._attempt_deadline) / 2
         was_working = self.servers.last_success_at.get(server, -inf) > midpoint
         was_cut_short = now >= self.deadline and not self.tried
-        if was_cut_short or (was_working and now >= attempt_deadline):
+        if was_cut_short or (was_working and now >= self._attempt_deadline):
             self.overloaded = server
 
     async def record_failure(self, server: Endpoint) -> None:
@@ -376,12 +423,19 @@ class Attempts:
 
 def check_timeout(timeout_seconds: float) -> float:
     """Return *timeout_seconds*. Raises BadArgumentError unless it is positive and finite."""
-    is_number = type(timeout_seconds) in {int, float}
+    is_number = type(timeout_seconds) in {int, float, ExtensibleTimeout}
     if not (is_number and isfinite(timeout_seconds) and timeout_seconds > 0):
         raise BadArgumentError(
             f"timeout_seconds must be a positive number of seconds, not {timeout_seconds!r}"
         )
     return float(timeout_seconds)
+
+
+def on_extension_of(timeout_seconds: float | None) -> OnExtension | None:
+    """Return None if a call's *timeout_seconds* is strict, or else whom to tell of extensions."""
+    if isinstance(timeout_seconds, ExtensibleTimeout):
+        return timeout_seconds.on_extension
+    return ignore_extension if timeout_seconds is None else None
 
 
 def check_name(name: str, description: str = "name", length_max: int = NAME_LENGTH_MAX) -> str:

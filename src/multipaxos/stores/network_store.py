@@ -22,7 +22,7 @@ from multipaxos.client.calls import (
 from multipaxos.client.errors import ProtocolError
 from multipaxos.client.member_list import MemberList
 from multipaxos.client.multiplexing.coalescing import CallCoalescer
-from multipaxos.client.servers import Endpoint, check_timeout, format_endpoint
+from multipaxos.client.servers import Endpoint, check_timeout, format_endpoint, on_extension_of
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.sessions.reconfiguration import (
     Reconfiguration,
@@ -82,7 +82,8 @@ class NetworkStore(BaseStore):
         not succeed.
 
         If *timeout_seconds* is given, it replaces the client's timeout for this call. Such a call
-        is sent alone, not batched with other calls.
+        is sent alone, not batched with other calls. The client's timeout excludes the time in which
+        a large reply arrives, but *timeout_seconds* includes it.
 
         >>> store.execute("SET", "greeting", "hello")
         Chosen(link=1, result=True)
@@ -101,7 +102,8 @@ class NetworkStore(BaseStore):
             outcome = await self._coalescer.execute(arguments, self.timeout_seconds)
         else:
             seconds = check_timeout(timeout_seconds)
-            outcome = await self._coalescer.execute_unbatched(arguments, seconds)
+            on_extension = on_extension_of(timeout_seconds)
+            outcome = await self._coalescer.execute_unbatched(arguments, seconds, on_extension)
         return match_result_type(outcome, command)
 
     async def _stale_get(self, *key: StrOrBytes, timeout_seconds: Timeout = None) -> StaleValue:
@@ -122,7 +124,7 @@ class NetworkStore(BaseStore):
             session: ClientSession, *, deadline: float
         ) -> Awaitable[tuple[Endpoint, Any]]:
             session.uses_bytes |= has_bytes(key)
-            return session.query(request, deadline=deadline)
+            return session.query(request, on_extension_of(timeout_seconds), deadline=deadline)
 
         server, reply = await self._run_in_session(
             send_query, seconds=timeout_seconds, avoids_routing=True

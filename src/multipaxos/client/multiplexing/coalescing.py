@@ -24,6 +24,7 @@ from multipaxos.chain.outcomes import Chosen, Outcome, Refused, Unknown
 from multipaxos.client.errors import ClientError
 from multipaxos.client.multiplexing.throttle import Throttle
 from multipaxos.client.protocol.command_kinds import SLOW_OR_RETURNING_OLD_VALUE
+from multipaxos.client.servers import OnExtension, ignore_extension
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.sessions.session import ClientSession
 from multipaxos.client.wire import RawCommand, has_bytes, refusal_if_invalid, strings_to_bytes
@@ -148,10 +149,10 @@ class CallCoalescer(ABC, Generic[C]):
         self._throttle = Throttle(self._pool)
 
     async def execute(self, command: Command, timeout_seconds: float) -> Outcome:
-        """Return the outcome of *command*."""
+        """Return the outcome of *command*. A reply that keeps arriving extends the timeout."""
         check_for_fork()
         if self._is_interruptible() or not can_batch(command):
-            return await self.execute_unbatched(command, timeout_seconds)
+            return await self.execute_unbatched(command, timeout_seconds, ignore_extension)
         deadline = self._pool.clock() + timeout_seconds
         key = command[0].upper(), timeout_seconds
         with self._lock:
@@ -167,36 +168,50 @@ class CallCoalescer(ABC, Generic[C]):
         if call is None:
             try:
                 # IN_FLIGHT_MAX bounds these requests, so a lone caller is spared the throttle.
-                return await self._pool.run(ClientSession.execute, command, deadline=deadline)
+                return await self._pool.run(
+                    ClientSession.execute, command, ignore_extension, deadline=deadline
+                )
             finally:
                 self._end_request(queue)
         answer = await self._wait(queue, call)
         if answer is None:
-            return await self._send_alone(command, timeout_seconds, deadline)
+            return await self._send_alone(command, timeout_seconds, call.deadline, ignore_extension)
         if isinstance(answer, ClientError):
             # An exception holds the traceback of where it was raised, so each caller raises its own
             # copy.
             raise copy(answer)
         return answer
 
-    async def execute_unbatched(self, command: Command, timeout_seconds: float) -> Outcome:
+    async def execute_unbatched(
+        self, command: Command, timeout_seconds: float, on_extension: OnExtension | None
+    ) -> Outcome:
         """Return the outcome of *command*, which gets a request of its own."""
         check_for_fork()
         deadline = self._pool.clock() + timeout_seconds
         # The session refuses an invalid command without sending it.
         if self._is_interruptible() or refusal_if_invalid(command) or is_lease_renewal(command):
-            return await self._pool.run(ClientSession.execute, command, deadline=deadline)
-        return await self._send_alone(command, timeout_seconds, deadline)
+            return await self._pool.run(
+                ClientSession.execute, command, on_extension, deadline=deadline
+            )
+        return await self._send_alone(command, timeout_seconds, deadline, on_extension)
 
     def _is_interruptible(self) -> bool:
         """Return whether a signal can interrupt the caller, so that no call may wait for it."""
         return False
 
     def _send_alone(
-        self, command: Command, timeout_seconds: float, deadline: float
+        self,
+        command: Command,
+        timeout_seconds: float,
+        deadline: float,
+        on_extension: OnExtension | None,
     ) -> Awaitable[Outcome]:
         return self._throttle.execute(
-            [command], lambda: command, timeout_seconds=timeout_seconds, deadline=deadline
+            [command],
+            lambda: command,
+            timeout_seconds=timeout_seconds,
+            deadline=deadline,
+            on_extension=on_extension,
         )
 
     async def _send_batch(self, queue: BatchQueue[C], calls: Sequence[C]) -> None:
@@ -207,21 +222,26 @@ class CallCoalescer(ABC, Generic[C]):
             calls = [call for call in calls if not call.is_abandoned]
             return _batch_command(calls) if calls else None
 
+        def extend_deadlines(seconds: float) -> None:
+            # A command that the batch leaves out needs its time when it is sent alone.
+            for call in calls:
+                call.deadline += seconds
+
         # Use the deadline of the oldest caller for the whole batch. That deadline is the earliest,
         # and the other callers' deadlines are only slightly later.
-        deadline = calls[0].deadline
         answers: Sequence[CallResult]
         try:
             outcome = await self._throttle.execute(
                 [call.command for call in calls],
                 pack_wanted_calls,
                 timeout_seconds=queue.timeout_seconds,
-                deadline=deadline,
+                deadline=calls[0].deadline,
+                on_extension=extend_deadlines,
             )
         except ClientError as error:
             answers = [error] * len(calls)
         else:
-            is_past_deadline = self._pool.clock() >= deadline
+            is_past_deadline = self._pool.clock() >= calls[0].deadline
             answers = _split_outcome(outcome, len(calls), is_past_deadline=is_past_deadline)
         for call, answer in zip(calls, answers, strict=True):
             call.deliver(answer)

@@ -16,6 +16,7 @@ from typing import Any
 
 from multipaxos.chain.outcomes import Outcome, Unknown
 from multipaxos.client.errors import NotReachableError
+from multipaxos.client.servers import OnExtension
 from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.sessions.session import ClientSession
 from multipaxos.client.transport.backend import IOBackend
@@ -64,6 +65,7 @@ class Throttle:
         *,
         timeout_seconds: float,
         deadline: float,
+        on_extension: OnExtension | None,
     ) -> Outcome:
         """
         Wait until a request with *commands* may be sent, and return its outcome.
@@ -86,7 +88,7 @@ class Throttle:
             request = make_request()
             if request is None:
                 raise NotReachableError("the call was cancelled")
-            outcome = await self._send(request, began_at=began_at, deadline=deadline)
+            outcome = await self._send(request, on_extension, began_at=began_at, deadline=deadline)
             is_answered = not isinstance(outcome, Unknown)
             return outcome
         finally:
@@ -96,10 +98,17 @@ class Throttle:
                 for ready in window.take_ready(now):
                     ready.event.set()
 
-    async def _send(self, request: RawCommand, *, began_at: float, deadline: float) -> Outcome:
+    async def _send(
+        self,
+        request: RawCommand,
+        on_extension: OnExtension | None,
+        *,
+        began_at: float,
+        deadline: float,
+    ) -> Outcome:
         execute = partial(ClientSession.execute, began_at=began_at)
         try:
-            outcome = await self._pool.run(execute, request, deadline=deadline)
+            outcome = await self._pool.run(execute, request, on_extension, deadline=deadline)
         except NotReachableError as error:
             self._last_failure = str(error)
             raise

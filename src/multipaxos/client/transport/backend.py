@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
 from inspect import Signature, getmembers, signature, unwrap
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, TypeAlias, TypeVar, cast
 
 import hiredis
 
@@ -26,6 +26,16 @@ P = ParamSpec("P")
 RECEIVE_BYTES = 65_536
 PATIENCE_SECONDS = 0.1
 """How often a wait that may be given up early asks whether to go on."""
+REPLY_BYTES_PER_SECOND_MIN = 64 * 1024
+"""
+Each piece of a reply earns the time that it would take at this rate.
+
+So a reply that arrives at least this quickly never runs out of time, but a trickle does. The rate
+is low, because many replies may share one slow link.
+"""
+
+Extend: TypeAlias = Callable[[float], float]
+"""Takes the seconds that a piece of a reply has earned, and returns the reply's new deadline."""
 
 INCOMPLETE = object()
 """The parser returns this while a reply is incomplete."""
@@ -122,19 +132,32 @@ class IOBackend(ABC):
             self.disconnect()
             raise NoReplyError(describe_error(error)) from error
 
-    async def receive(self, deadline: float, should_wait: Callable[[], bool] | None = None) -> Any:
+    async def receive(
+        self,
+        deadline: float,
+        should_wait: Callable[[], bool] | None = None,
+        extend: Extend | None = None,
+        *,
+        is_resumable: bool = False,
+    ) -> Any:
         """
         Return the next reply. An error reply is returned as a hiredis.ReplyError, not raised.
 
         If *should_wait* is given, it is called every PATIENCE_SECONDS of silence. Once it returns
         false, the wait ends as if the deadline had passed.
 
+        If *extend* is given, it is called after each piece that leaves the reply incomplete.
+
         Raises NoReplyError if the connection breaks or the deadline passes, and ProtocolError for
         an invalid reply. In these cases the connection is closed, so that a late reply cannot be
-        mistaken for the answer to the next request.
+        mistaken for the answer to the next request. But with *is_resumable*, a timeout leaves the
+        connection open, and the next call continues the same reply.
         """
+        received = b""
         try:
             while (reply := self._parser.gets()) is INCOMPLETE:
+                if received and extend is not None:
+                    deadline = extend(len(received) / REPLY_BYTES_PER_SECOND_MIN)
                 connection = self._require_connection()
                 seconds = self._seconds_until(deadline)
                 if should_wait is not None:
@@ -143,13 +166,15 @@ class IOBackend(ABC):
                     received = await self._read(connection, seconds)
                 except TimeoutError:
                     if should_wait is not None and should_wait():
+                        received = b""
                         continue
                     raise
                 if not received:
                     raise ConnectionResetError(0, "the server closed the connection")
                 self._parser.feed(received)
         except OSError as error:
-            self.disconnect()
+            if not (is_resumable and isinstance(error, TimeoutError)):
+                self.disconnect()
             raise NoReplyError(describe_error(error)) from error
         except hiredis.ProtocolError as error:
             self.disconnect()

@@ -29,6 +29,7 @@ from multipaxos.client.errors import (
     UnknownOutcomeError,
 )
 from multipaxos.client.multiplexing.coalescing import pack_batch
+from multipaxos.client.servers import ExtensibleTimeout
 from multipaxos.client.sessions.request_state import RETRYABLE_CODES
 from multipaxos.client.transport.backend import run_blocking
 from multipaxos.client.watching import Change
@@ -188,7 +189,11 @@ class RecipeRunner(ABC):
 
 @dataclass(frozen=True, slots=True)
 class Deadline:
-    """The time *at* which a call gives up, on *clock*. Requests get *grace_seconds* more."""
+    """
+    The time *at* which a call gives up, on *clock*. Requests get *grace_seconds* more.
+
+    A deadline without grace is strict. Any other lets a reply that keeps arriving finish.
+    """
 
     clock: Callable[[], float]
     at: float
@@ -258,7 +263,12 @@ class RecipeCall:
         """Return the reply to *command*, or raise as the store's methods do."""
         seconds = await self.acquire_permit()
         store = self._runner.store
-        timeout_option = {"timeout_seconds": seconds} if seconds < store.timeout_seconds else {}
+        timeout_option: dict[str, float] = {}
+        if not self.deadline.grace_seconds:
+            # A renewal must return in time to tell the holder that its lease is ending.
+            timeout_option["timeout_seconds"] = min(seconds, store.timeout_seconds)
+        elif seconds < store.timeout_seconds:
+            timeout_option["timeout_seconds"] = ExtensibleTimeout(seconds)
         outcome = store.execute(*command, **timeout_option)
         if self._runner.is_async:
             outcome = await outcome
