@@ -21,7 +21,11 @@ class BaseWatch(Iterator[Change], ABC):
 
     @abstractmethod
     def next(self, timeout_seconds: float | None = None) -> Change | None:
-        """Return the next change, or None after *timeout_seconds*. Raises ClosedError if closed."""
+        """
+        Return the next change, or None after *timeout_seconds*. Raises ClosedError if closed.
+
+        After missed changes, it takes longer while the key's large value keeps arriving.
+        """
 
     @abstractmethod
     def close(self) -> None:

@@ -232,7 +232,9 @@ class FailoverWatcher:
         self._catch_up_started_at = 0.0
         """When *_catch_up_link* was set."""
         self._silence_seconds = 0.0
-        """How long the watch has waited since the source's last message."""
+        """How long the watch has waited for the next message, less what its pieces have earned."""
+        self._is_within_push = False
+        """Whether a part of the source's next message has arrived."""
         self._probed_at = 0.0
         """When another server was last asked whether it is ahead of the source."""
         self._advanced_at = -inf
@@ -301,19 +303,32 @@ class FailoverWatcher:
                     # The source lacks some changes, or sent an invalid message. Try another server,
                     # which may still have them.
                     self._disconnect_source()
-        except (NoReplyError, ProtocolError, ValueError):
+        except NoReplyError:
+            # If only the caller's time is up, the next call gets the rest of a large change.
+            if self._has_time() or not self._is_within_push:
+                self._disconnect_source()
+        except (ProtocolError, ValueError):
             self._disconnect_source()
         return change
 
     async def _next_push(self) -> Any:
         """Return the source's next message, and count how long the source has been silent."""
-        started_at = self._session.clock()
+        clock = self._session.clock
+        silent_since = clock() - self._silence_seconds
+
+        def extend(earned_seconds: float) -> float:
+            nonlocal silent_since
+            self._is_within_push = True
+            silent_since = min(silent_since + earned_seconds, clock())
+            return min(silent_since + SILENCE_SECONDS_MAX, self._call_deadline)
+
         try:
             deadline = self._deadline(SILENCE_SECONDS_MAX - self._silence_seconds)
-            push = await self._session.backend.receive(deadline)
+            push = await self._session.backend.receive(deadline, extend=extend, is_resumable=True)
         finally:
-            self._silence_seconds += self._session.clock() - started_at
+            self._silence_seconds = clock() - silent_since
         self._silence_seconds = 0.0
+        self._is_within_push = False
         return push
 
     def _accept_if_new(self, change: Change) -> Change | None:
@@ -415,6 +430,7 @@ class FailoverWatcher:
         now = self._session.clock()
         self.source = source
         self._silence_seconds = 0.0
+        self._is_within_push = False
         self._mismatched_endpoints = {}
         self._catch_up_link = 0
         self._catch_up_started_at = now
@@ -522,5 +538,14 @@ class FailoverWatcher:
 
     async def _query(self, *arguments: str) -> Any:
         deadline = self._deadline(SUBSCRIBE_SECONDS_MAX)
+        seconds = deadline - self._session.clock()
+
+        def extend(earned_seconds: float) -> float:
+            # This may outlast the call's deadline. The next call could not resume the reply, so a
+            # caller with a short timeout would never get past a gap.
+            nonlocal deadline
+            deadline = min(deadline + earned_seconds, self._session.clock() + seconds)
+            return deadline
+
         request = encode_resp("MULTIPAXOS", *arguments)
-        return await self._session.round_trip(request, deadline=deadline)
+        return await self._session.round_trip(request, deadline=deadline, extend=extend)
