@@ -128,6 +128,10 @@ class AsyncAtomicRunner(AtomicRunner):
         return self._calls
 
     @override
+    def _calls_behind(self, call: AtomicCall) -> Iterable[AtomicCall]:
+        return self._calls if call in self._calls else ()
+
+    @override
     async def _sleep(self, seconds: float) -> None:
         await self._wait(self._new_event(), seconds)
 

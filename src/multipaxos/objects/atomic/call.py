@@ -37,6 +37,8 @@ RESERVE_AFTER_SECONDS = 0.2
 """A slow call reserves keys sooner, once conflicts have cost it this much time."""
 CONFLICTS_BEFORE_RESERVING_ALL = 6
 """After this many conflicts, a call reserves all keys that it reads."""
+EXTENDED_ATTEMPTS_MAX = 5
+"""After more attempts, large replies use up a call's time, so that endless conflicts end it."""
 FAILURES_PER_CHECK = 5
 """Under contention, a call checks for invalid reservations once in this many failures."""
 
@@ -209,6 +211,12 @@ class AtomicCall:
         if not self.contended_keys:
             return self.conflict_count >= CONFLICTS_BEFORE_RESERVING
         return (self.conflict_count + self.failed_reservations) % FAILURES_PER_CHECK == 0
+
+    def extend(self, seconds: float) -> None:
+        """Give the call *seconds* more, which it has spent waiting for a large reply."""
+        if self.attempt_count <= EXTENDED_ATTEMPTS_MAX:
+            self.deadline += seconds
+            self.commit_deadline += seconds
 
     def finish(self, error: BaseException | None = None) -> None:
         """End the call with *error*, or else with the outcome of its last attempt."""

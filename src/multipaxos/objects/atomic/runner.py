@@ -27,6 +27,7 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
+from multipaxos.client.servers import ExtensibleTimeout
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
@@ -134,6 +135,10 @@ class AtomicRunner(ABC):
     def _calls_left_to_workers(self) -> Iterable[AtomicCall]:
         """Return the calls that wait for shared rounds."""
 
+    @abstractmethod
+    def _calls_behind(self, call: AtomicCall) -> Iterable[AtomicCall]:
+        """Return the calls that wait for the same worker as *call*, if a worker runs it."""
+
     def _in_running_order(self, calls: Sequence[AtomicCall]) -> Iterable[AtomicCall]:
         """Return those *calls* that run in this round."""
         # Known writers go last, so that readers need not wait for their commit.
@@ -189,7 +194,7 @@ class AtomicRunner(ABC):
                 call.finish(copy(error))
 
     async def _reserve_run_and_commit(self, calls: Sequence[AtomicCall]) -> None:
-        send = partial(self._send, max(call.deadline for call in calls))
+        send = partial(self._send, calls)
         reservations = await self._reserve_keys(calls, send)
         if reservations is None:
             for call in calls:
@@ -355,9 +360,14 @@ class AtomicRunner(ABC):
                 call.finish()
         return results is not None
 
-    async def _send(self, deadline: float, command: Command) -> Any:
+    async def _send(self, calls: Sequence[AtomicCall], command: Command) -> Any:
+        def extend_calls(seconds: float) -> None:
+            for call in {*calls, *self._calls_behind(calls[0])}:
+                call.extend(seconds)
+
+        deadline = max(call.deadline for call in calls)
         seconds = max(deadline - self._now(), TIMEOUT_SECONDS_MIN)
-        outcome = await self._execute(command, seconds)
+        outcome = await self._execute(command, ExtensibleTimeout(seconds, extend_calls))
         if isinstance(outcome, Chosen) and outcome.result == RESULT_TOO_LARGE:
             return RESULT_TOO_LARGE
         return result_or_raise(outcome)

@@ -95,7 +95,7 @@ class ThreadAtomicRunner(AtomicRunner):
             if not self._join_line(key, call, mailbox):
                 return False
             while call in self._mailboxes and not call.is_done:
-                attempt = mailbox.to_caller.get(timeout=max(0, call.deadline - self._now()))
+                attempt = self._next_attempt(call, mailbox)
                 if attempt is not None:
                     call.run_attempt(attempt)
                     mailbox.to_worker.put(None)
@@ -108,6 +108,16 @@ class ThreadAtomicRunner(AtomicRunner):
         finally:
             mailbox.to_worker.put(None)
         return True
+
+    def _next_attempt(self, call: AtomicCall, mailbox: _Mailbox) -> Attempt | None:
+        """Wait for the worker. Raises queue.Empty at the deadline, which the worker may extend."""
+        while True:
+            deadline = call.deadline
+            try:
+                return mailbox.to_caller.get(timeout=max(0, deadline - self._now()))
+            except queue.Empty:
+                if call.deadline == deadline:
+                    raise
 
     def _time_out(self, call: AtomicCall, key: str) -> None:
         with self._lock:
@@ -164,6 +174,11 @@ class ThreadAtomicRunner(AtomicRunner):
     @override
     def _calls_left_to_workers(self) -> Iterable[AtomicCall]:
         return self._mailboxes.copy()
+
+    @override
+    def _calls_behind(self, call: AtomicCall) -> Iterable[AtomicCall]:
+        with self._lock:
+            return next(([*line] for line in self._lines.values() if call in line), ())
 
     @override
     def _in_running_order(self, calls: Sequence[AtomicCall]) -> Iterator[AtomicCall]:

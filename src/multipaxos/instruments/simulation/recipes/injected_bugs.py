@@ -1,18 +1,20 @@
 """Deliberately broken recipes. Each shows that the simulator's checker finds one kind of bug."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 from typing_extensions import override
 
+from multipaxos.chain.outcomes import Outcome
 from multipaxos.client.errors import ClientError, NotReachableError, UnknownOutcomeError
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes import checker
 from multipaxos.instruments.simulation.recipes.transfers import SimulatedRunner
 from multipaxos.machines.state_machine import Command
 from multipaxos.objects.atomic.attempt import is_in_atomic_function
+from multipaxos.objects.atomic.call import AtomicCall
 from multipaxos.objects.atomic.runner import CommitBatch
 from multipaxos.objects.listings import Send
 from multipaxos.recipes import (
@@ -272,9 +274,13 @@ class RerunAfterTimeout(SimulatedRunner):
     """Bug: a commit that times out is treated as failed, although it may have succeeded."""
 
     @override
-    async def _send(self, deadline: float, command: Command) -> Any:
+    def _execute(self, command: Command, seconds: float) -> Awaitable[Outcome]:
+        return super()._execute(command, min(seconds, 0.2))
+
+    @override
+    async def _send(self, calls: Sequence[AtomicCall], command: Command) -> Any:
         try:
-            return await super()._send(min(deadline, self._now() + 0.2), command)
+            return await super()._send(calls, command)
         except UnknownOutcomeError as error:
             raise NotReachableError(str(error)) from error
 
