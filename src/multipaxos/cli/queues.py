@@ -17,6 +17,8 @@ from multipaxos.trace import printable
 
 QUEUE_COLUMNS = ("key", "waiting", "delayed", "running", "failed", "oldest")
 ITEM_COLUMNS = ("number", "failed", "attempts", "item", "error")
+RUNNING_COLUMNS = ("number", "since", "worker", "task")
+RUNNING_ITEMS_MAX = 20
 TEXT_CHARACTERS_MAX = 60
 ALL = "all"
 
@@ -66,10 +68,10 @@ def queues(
     delete: str | None,
 ) -> None:
     """
-    Show the queues whose keys start with PREFIX, and their failed items.
+    Show the queues whose keys start with PREFIX, and their running and failed items.
 
     An empty queue is not stored, and so not shown. "oldest" is how long the oldest waiting item has
-    been due. With --json, the items are shown whole.
+    been due. With --json, the items are shown whole, with their tracebacks.
 
     \b
     multipaxos queues
@@ -134,8 +136,22 @@ def _format_queues(statuses: Sequence[QueueStatus], prefix: str) -> Iterator[str
     ]
     yield from table_lines([QUEUE_COLUMNS, *rows])
     for queue in statuses:
+        if queue.running_items:
+            yield from _format_running_items(queue)
         if queue.failed_items:
             yield from _format_failed_items(queue)
+
+
+def _format_running_items(queue: QueueStatus) -> Iterator[str]:
+    items = queue.running_items[:RUNNING_ITEMS_MAX]
+    extent = f", the oldest {len(items)} of {queue.running}" if len(items) < queue.running else ""
+    yield ""
+    yield printable(f"running items of {queue.key!r}{extent}:")
+    rows = [
+        (item.number, format_local_time(item.since), item.worker, item.task or "-")
+        for item in items
+    ]
+    yield from table_lines([RUNNING_COLUMNS, *rows])
 
 
 def _format_failed_items(queue: QueueStatus) -> Iterator[str]:
@@ -148,7 +164,7 @@ def _format_failed_items(queue: QueueStatus) -> Iterator[str]:
             item.number,
             format_local_time(item.failed_at),
             item.attempts,
-            _shorten(item.text),
+            _shorten(item.call),
             item.error,
         )
         for item in queue.failed_items

@@ -20,7 +20,12 @@ TRANSPORT = "multipaxos.django.broker:Transport"
 RESULT_BACKEND = "multipaxos.django.results:Backend"
 CHANNEL_LAYER = "multipaxos.django.channels.ChannelLayer"
 TASK_BACKEND = "multipaxos.django.task_backend.TaskBackend"
-DEFAULT_TASK_OPTIONS = {"ATTEMPTS": 1, "CONCURRENCY": 1}
+DEFAULT_TASK_OPTIONS: dict[str, Any] = {
+    "ATTEMPTS": 1,
+    "CONCURRENCY": 1,
+    "TIME_LIMIT_SECONDS": None,
+    "RESULT_SECONDS": 24 * 3600,
+}
 DEFAULT_CACHE_MIB = 64
 DEFAULT_DATABASES = {"broker": 13, "sessions": 14, "cache": 15}
 BROKER_URL_NAMES = ("CELERY_BROKER_URL", "CELERY_BROKER_READ_URL", "CELERY_BROKER_WRITE_URL")
@@ -33,6 +38,8 @@ class TaskQueueOptions(NamedTuple):
     name: str
     attempts: int
     concurrency: int
+    time_limit_seconds: int | None
+    result_seconds: int
 
     @property
     def key(self) -> str:
@@ -161,17 +168,17 @@ def parse_task_entry(alias: str, entry: Mapping[str, Any]) -> list[TaskQueueOpti
     if not (
         isinstance(chosen, dict)
         and chosen.keys() <= DEFAULT_TASK_OPTIONS.keys()
-        and all(type(count) is int and count >= 1 for count in chosen.values())
+        and all(
+            (type(count) is int and 1 <= count <= 10**9) or count is DEFAULT_TASK_OPTIONS[name]
+            for name, count in chosen.items()
+        )
     ):
         raise ImproperlyConfigured(
             f'TASKS[{alias!r}]["OPTIONS"] must be a dict like {DEFAULT_TASK_OPTIONS}, with whole '
             f"numbers from 1 up, and not {chosen!r}"
         )
-    counts = DEFAULT_TASK_OPTIONS | chosen
-    return [
-        TaskQueueOptions(alias, name, counts["ATTEMPTS"], counts["CONCURRENCY"])
-        for name in dict.fromkeys(names)
-    ]
+    values = {name.lower(): value for name, value in (DEFAULT_TASK_OPTIONS | chosen).items()}
+    return [TaskQueueOptions(alias, name, **values) for name in dict.fromkeys(names)]
 
 
 def check_no_channel_hosts(config: Mapping[str, Any]) -> None:

@@ -13,12 +13,16 @@ from django.tasks.exceptions import TaskResultDoesNotExist
 from django.utils.asyncio import async_unsafe
 
 from multipaxos.django import options
-from multipaxos.django.tasking.queue import TaskQueue, task_queue
+from multipaxos.django.stores import store
+from multipaxos.django.tasking.queue import TaskQueue, is_result_id, task_queue
+from multipaxos.django.tasking.task import UniqueTask
 
 
 class TaskBackend(BaseTaskBackend):
     """One entry of ``TASKS``. Django's base class documents the methods."""
 
+    task_class = UniqueTask
+    supports_priority = True
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
@@ -42,6 +46,22 @@ class TaskBackend(BaseTaskBackend):
             if result := queue.find_result(str(result_id)):
                 return result
         raise TaskResultDoesNotExist(result_id)
+
+    def cancel(self, target: str | TaskResult | Task) -> bool:
+        """
+        Remove a task unless a worker has claimed it; return whether this call has removed it.
+
+        *target* is a result, its id, or ``task.using(unique=...)`` for the newest such call. The
+        result then has failed, with a CancelledError.
+        """
+        store.outage.raise_if_out()
+        queues = self._queues.values()
+        if isinstance(target, Task):
+            if (unique := getattr(target, "unique", None)) is None:
+                raise TypeError("pass a result, its id, or task.using(unique=...)")
+            return self._queues[target.queue_name].cancel_unique(target.module_path, unique)
+        result_id = str(target.id if isinstance(target, TaskResult) else target)
+        return is_result_id(result_id) and any(queue.cancel(int(result_id)) for queue in queues)
 
     @async_unsafe  # type: ignore[untyped-decorator]
     def run_queued(self) -> list[TaskResult]:

@@ -38,7 +38,7 @@ class StoreProtocol(Protocol):
     def _can_caller_await(self) -> bool:
         """Return whether the calling thread could await a coroutine of this store."""
 
-    def _atomic_without_loop(self, function: Callable[[], None]) -> Callable[[], None]:
+    def _atomic_without_loop(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Make *function* atomic for a caller that cannot await. Its calls block."""
 
 

@@ -42,6 +42,7 @@ from multipaxos.recipes.locking.lock import (
     WriteLock,
 )
 from multipaxos.recipes.queueing.item import Item
+from multipaxos.recipes.queueing.outcomes import GiveUp, Retry
 from multipaxos.recipes.queueing.queue import AsyncQueue, Queue
 from multipaxos.recipes.scheduling.schedule import AsyncSchedule, Schedule
 from multipaxos.recipes.session import AsyncSession, Session
@@ -63,12 +64,14 @@ __all__ = [
     "Configuration",
     "Counter",
     "Election",
+    "GiveUp",
     "Item",
     "Lock",
     "LockLostError",
     "Party",
     "Queue",
     "ReadLock",
+    "Retry",
     "Schedule",
     "Semaphore",
     "Session",

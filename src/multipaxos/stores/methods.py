@@ -120,7 +120,7 @@ class BaseStore(ABC):
     def _can_caller_await(self) -> bool:
         return is_loop_running()
 
-    def _atomic_without_loop(self, function: Callable[[], None]) -> Callable[[], None]:
+    def _atomic_without_loop(self, function: Callable[..., Any]) -> Callable[..., Any]:
         return self._atomic_runner.wrap(function)
 
     def _locations(self) -> Sequence[Hashable]:
@@ -168,7 +168,7 @@ class AsyncMethods(BaseStore):
         return AsyncAtomicRunner(self)
 
     @override
-    def _atomic_without_loop(self, function: Callable[[], None]) -> Callable[[], None]:
+    def _atomic_without_loop(self, function: Callable[..., Any]) -> Callable[..., Any]:
         return LooplessAtomicRunner(self).wrap(function)
 
     def _execute_from_thread(self, command: Sequence[Argument], seconds: float) -> Outcome:

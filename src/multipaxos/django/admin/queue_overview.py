@@ -76,7 +76,7 @@ def _item_row(item: FailedItem) -> dict[str, Any]:
         "number": str(item.number),
         "failed_at": datetime.fromtimestamp(item.failed_at, UTC),
         "attempts": item.attempts,
-        "text": _displayable(item.text),
+        "text": _displayable(item.call),
         "error": _displayable(item.error),
     }
 

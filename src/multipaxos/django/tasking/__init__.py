@@ -6,6 +6,6 @@ result is computed from the task's *history*, a list that is added together with
 appends to the history when an attempt has begun. The attempt's end is appended by the queue's own
 write, which finishes the item. So a short task needs no more writes than a plain item.
 
-Reading order: ``history`` (the stored form), ``queue`` (enqueuing and expiry), ``sql_commit``
-(waiting for a transaction) and ``run`` (one attempt).
+Reading order: ``task``, ``history`` (the stored form), ``queue`` (enqueuing and expiry),
+``sql_commit`` (waiting for a transaction) and ``run`` (one attempt).
 """

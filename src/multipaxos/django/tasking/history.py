@@ -6,10 +6,10 @@ an operator has retried the task. An attempt's end replaces its beginning.
 """
 
 import json
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime
-from math import ceil
 from typing import Any, Self
 
 from django.conf import settings
@@ -18,6 +18,9 @@ from django.tasks.base import TaskError
 from django.utils.module_loading import import_string
 
 from multipaxos.recipes.queueing.layout import RETRIED
+
+LAST_TOKEN = 2**63
+"""Higher than the token of any claim."""
 
 
 @dataclass(kw_only=True)
@@ -44,11 +47,8 @@ class Message(_Entry):
     kwargs: dict[str, Any]
     enqueued_at: float
     run_after: float | None = None
-
-    @property
-    def due_ms(self) -> int:
-        """When the item is first due. Any retry gives the item a later time."""
-        return ceil(1000 * max(self.enqueued_at, self.run_after or 0))
+    priority: int | None = None
+    unique: str | None = None
 
 
 @dataclass(kw_only=True)
@@ -67,6 +67,17 @@ class Attempt(_Entry):
     traceback: str | None = None
 
 
+def cancellation(reason: str) -> Attempt:
+    """Return the last entry of a task that will not run. Django has no status for that."""
+    return Attempt(
+        token=LAST_TOKEN,
+        status="FAILED",
+        ended_at=time.time(),
+        error_class="concurrent.futures.CancelledError",
+        traceback=f"CancelledError: {reason}\n",
+    )
+
+
 @dataclass
 class History:
     """What has happened to the task of *message*."""
@@ -74,8 +85,8 @@ class History:
     message: Message
     attempts: dict[int, Attempt] = field(default_factory=dict)
     status: str = "READY"
-    failures: int = 0
-    """How often the task has raised since it was enqueued, or since an operator retried it."""
+    last_attempt: Attempt | None = None
+    """The attempt that decides the status."""
 
     @classmethod
     def parse(cls, entries: Sequence[str]) -> Self:
@@ -83,7 +94,7 @@ class History:
         history = cls(Message.parse(entries[0]))
         for entry in entries[1:]:
             if entry == RETRIED:
-                history.status, history.failures = "READY", 0
+                history.status = "READY"
             else:
                 history.add(Attempt.parse(entry))
         return history
@@ -94,16 +105,18 @@ class History:
         if known is not None and known.ended_at is not None:
             return
         self.attempts[attempt.token] = attempt
-        # A worker that has lost its claim may still write, but it no longer decides the status.
-        if attempt.token == max(self.attempts):
+        # The first success ends a task. Otherwise, a worker that has lost its claim may still
+        # write, but it no longer decides the status.
+        is_decisive = attempt.status == "SUCCESSFUL" or attempt.token == max(self.attempts)
+        if is_decisive and self.status != "SUCCESSFUL":
             self.status = attempt.status
-            self.failures += attempt.error_class is not None
+            self.last_attempt = attempt
 
     def result(self, task: Task, result_id: str) -> TaskResult:
         """Return Django's view of this history."""
         attempts = [attempt for _, attempt in sorted(self.attempts.items())]
         start_times = [attempt.started_at for attempt in attempts if attempt.started_at]
-        has_ended = self.status in {"SUCCESSFUL", "FAILED"}
+        ending = self.last_attempt if self.status in {"SUCCESSFUL", "FAILED"} else None
         result = TaskResult(
             task=task,
             id=result_id,
@@ -111,7 +124,7 @@ class History:
             enqueued_at=to_datetime(self.message.enqueued_at),
             started_at=to_datetime(start_times[0] if start_times else None),
             last_attempted_at=to_datetime(start_times[-1] if start_times else None),
-            finished_at=to_datetime(attempts[-1].ended_at if has_ended else None),
+            finished_at=to_datetime(ending.ended_at if ending else None),
             args=self.message.args,
             kwargs=self.message.kwargs,
             backend=task.backend,
@@ -122,9 +135,9 @@ class History:
             ],
             worker_ids=[attempt.worker_id for attempt in attempts if attempt.worker_id],
         )
-        if self.status == "SUCCESSFUL":
+        if ending and self.status == "SUCCESSFUL":
             # Django's own backends also set it like this.
-            object.__setattr__(result, "_return_value", attempts[-1].return_value)
+            object.__setattr__(result, "_return_value", ending.return_value)
         return result
 
 

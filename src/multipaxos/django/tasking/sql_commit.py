@@ -8,16 +8,18 @@ from django.db import connections
 from django.db.transaction import TransactionManagementError
 
 
-def after_sql_commit(action: Callable[[], None]) -> None:
-    """Call *action* once all open transactions are committed; never, if one is rolled back."""
+def after_sql_commit(action: Callable[[], None]) -> bool:
+    """
+    Call *action* once all open transactions are committed; never, if one is rolled back.
+
+    Return False, and leave the action to the caller, if none is open.
+    """
     if any(map(_commits_manually, connections.all(initialized_only=True))):
         raise TransactionManagementError(
             "a task cannot wait for a manual commit: turn autocommit on and use "
             "transaction.atomic, or enqueue in a function under @store.atomic"
         )
     pending = {*filter(_will_commit, connections.all(initialized_only=True))}
-    if not pending:
-        action()
 
     def note_commit(connection: Any) -> None:
         pending.discard(connection)
@@ -26,6 +28,7 @@ def after_sql_commit(action: Callable[[], None]) -> None:
 
     for connection in [*pending]:
         connection.on_commit(partial(note_commit, connection))
+    return bool(pending)
 
 
 def _commits_manually(connection: Any) -> bool:

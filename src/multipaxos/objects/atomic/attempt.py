@@ -36,6 +36,8 @@ KEEP_TTL = "KEEPTTL"
 
 JsonByKey: TypeAlias = dict[str, str | None]
 """The JSON of some keys, with None for a key that does not exist."""
+QueueReads: TypeAlias = dict[Command, str | None]
+"""The reads with which a queue looks for an item with a unique text, and their results."""
 
 
 class Restart(BaseException):
@@ -51,6 +53,7 @@ class ReadSnapshot:
     """All keys that begin with one of these are in *json_by_key*."""
     results: dict[Listing, Any] = field(default_factory=dict)
     """The number for each count, and the keys of each page. Those keys are in *json_by_key*."""
+    queue_reads: QueueReads = field(default_factory=dict)
 
     def covers(self, key: str) -> bool:
         """Return whether the read has shown the value of *key*, or its absence."""
@@ -68,7 +71,7 @@ class BufferedWrite(NamedTuple):
 
 class Addition(NamedTuple):
     """
-    The *commands* with which a queue's ``put`` adds to collections: RPUSH, ZADD and a last SET.
+    The *commands* with which a queue's ``put`` adds an item: MSET, ZADD, RPUSH and a last SET.
 
     A transaction does not undo its other commands if one fails. So a commit requires that the read
     *type_check* has an empty result, which it has unless the collection's key has another type.
@@ -76,6 +79,8 @@ class Addition(NamedTuple):
 
     commands: tuple[Command, ...]
     type_check: Command
+    unique_item: tuple[str, int] | None = None
+    """If the item has a unique text: the key that stands for that text, and the item's number."""
 
     def wrong_type_error(self) -> CommandError:
         """Return the error for a type check that has failed."""
@@ -85,7 +90,7 @@ class Addition(NamedTuple):
 
 def merge_additions(additions: Iterable[Addition]) -> list[Command]:
     """
-    Return the commands of *additions*, with one command for each key.
+    Return the commands of *additions*, with one MSET, and one command for each other key.
 
     The servers spend far more on a command than on an element. Any SET stays behind the others.
     """
@@ -96,7 +101,8 @@ def merge_additions(additions: Iterable[Addition]) -> list[Command]:
             if command[0] == "SET":
                 sets[command[1]] = command
             else:
-                elements[command[:2]] += command[2:]
+                head_length = 1 if command[0] == "MSET" else 2
+                elements[command[:head_length]] += command[head_length:]
     return [*((*head, *tail) for head, tail in elements.items()), *sets.values()]
 
 
@@ -114,11 +120,15 @@ class Attempt:
     An attempt's view of the data, through the client *store*.
 
     Concurrent calls may be committed as one batch. So an attempt sees a *snapshot*, plus the writes
-    of the earlier calls in its batch.
+    and the unique items of the earlier calls in its batch.
     """
 
     def __init__(
-        self, store: object, snapshot: ReadSnapshot, earlier_writes: Mapping[str, str | None]
+        self,
+        store: object,
+        snapshot: ReadSnapshot,
+        earlier_writes: Mapping[str, str | None],
+        earlier_items: Mapping[str, int],
     ) -> None:
         self.store = store
         self.has_ended = False
@@ -137,6 +147,11 @@ class Attempt:
         self._read_keys: set[str] = set()
         """The keys whose stored values the function has read, and not deleted since."""
         self.additions: list[Addition] = []
+        self.queue_reads: QueueReads = {}
+        """The reads on which it depends beside *read_set*."""
+        self.has_used_earlier_item = False
+        self._earlier_items = earlier_items
+        self._unique_items: dict[str, int] = {}
         self.after_commit: list[Callable[[], object]] = []
         """What the caller runs before its call returns, if this attempt is committed."""
         self.write_count = 0
@@ -246,6 +261,18 @@ class Attempt:
         """Make *addition* a part of the commit."""
         self._begin_write()
         self.additions.append(addition)
+        if addition.unique_item is not None:
+            self._unique_items.update([addition.unique_item])
+
+    def find_uncommitted_item(self, unique_key: str) -> int | None:
+        """Return the number of the item with *unique_key* that the same commit adds, if any."""
+        self.has_used_earlier_item |= unique_key in self._earlier_items
+        return self._unique_items.get(unique_key, self._earlier_items.get(unique_key))
+
+    def look_up_in_queue(self, read: Command) -> str | None:
+        """Return the result of *read*. If it is not known, guess None, as :meth:`look_up` does."""
+        self.has_all_reads &= read in self.snapshot.queue_reads
+        return self.queue_reads.setdefault(read, self.snapshot.queue_reads.get(read))
 
     def _begin_write(self) -> None:
         if self._has_returned:

@@ -22,6 +22,7 @@ from multipaxos.objects.atomic.attempt import (
     Attempt,
     BufferedWrite,
     JsonByKey,
+    QueueReads,
 )
 from multipaxos.objects.atomic.inner_calls import INNER_CALLS, InnerCalls
 from multipaxos.objects.codecs.introspection import SCALARS, reachable_objects
@@ -107,6 +108,7 @@ class AtomicCall:
 
     read_set: JsonByKey = field(default_factory=dict)
     """The keys that the last attempt needed, with the values that it saw."""
+    queue_reads: QueueReads = field(default_factory=dict)
     listings: dict[Listing, None] = field(default_factory=dict)
     """The listings, pages and counts that the function has asked for."""
     writes: list[BufferedWrite] = field(default_factory=list)
@@ -173,6 +175,7 @@ class AtomicCall:
             key: value for key, value in attempt.read_set.items() if key in values
         }
         self.read_set = attempt.read_set
+        self.queue_reads = attempt.queue_reads
         self.listings |= attempt.listings
 
     def _call_function(self, attempt: Attempt) -> None:

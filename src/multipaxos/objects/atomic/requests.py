@@ -13,7 +13,7 @@ was too large for the servers to keep.
 
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
-from itertools import chain, groupby
+from itertools import chain, groupby, starmap
 from typing import Any
 
 from multipaxos.client.calls import to_ttl_ms
@@ -35,6 +35,7 @@ from multipaxos.objects.atomic.attempt import (
     Addition,
     BufferedWrite,
     JsonByKey,
+    QueueReads,
     ReadSnapshot,
     merge_additions,
 )
@@ -53,29 +54,33 @@ SEPARATE_CONDITIONS_MAX = 8
 
 
 async def read_snapshot(
-    send: Send, keys: Collection[str], listings: Sequence[Listing]
+    send: Send,
+    keys: Collection[str],
+    listings: Sequence[Listing],
+    queue_reads: Sequence[Command] = (),
 ) -> ReadSnapshot:
-    """Read *keys* and *listings* at one moment."""
+    """Read *keys*, *listings* and *queue_reads* at one moment."""
     if any(isinstance(listing, Page | Count) for listing in listings):
         with suppress(CommandError, RefusedError):
-            return await _read_snapshot(send, keys, listings)
+            return await _read_snapshot(send, keys, listings, queue_reads)
     prefixes = dict.fromkeys(listing.prefix for listing in listings)
-    return await _read_snapshot(send, keys, [*map(AllItems, prefixes)])
+    return await _read_snapshot(send, keys, [*map(AllItems, prefixes)], queue_reads)
 
 
 async def _read_snapshot(
-    send: Send, keys: Collection[str], listings: Sequence[Listing]
+    send: Send, keys: Collection[str], listings: Sequence[Listing], queue_reads: Sequence[Command]
 ) -> ReadSnapshot:
     prefixes = tuple(listing.prefix for listing in listings if isinstance(listing, AllItems))
     keys = [key for key in keys if not key.startswith(prefixes)]
-    if len(keys) == 1 and not listings:
+    if len(keys) == 1 and not (listings or queue_reads):
         with suppress(CommandError):  # The batch below gives an error that names the key.
             return ReadSnapshot({keys[0]: await send(("GET", keys[0]))})
     reads: list[Command] = []
     if keys:
         # MGET returns None for a collection, as for a missing key. EXISTS tells them apart.
         reads += [("EXISTS", *keys), ("MGET", *keys)]
-    reads += [listing.command for listing in listings]
+    first_queue_read = len(reads)
+    reads += [*queue_reads, *(listing.command for listing in listings)]
     results: Any = ()
     if reads:
         results = await _execute_reads(send, reads)
@@ -89,6 +94,7 @@ async def _read_snapshot(
         suspects = " or ".join(keys_without_value[-10:])
         raise CommandError(f"WRONGTYPE a key holds a collection instead of JSON: see {suspects}")
     snapshot = ReadSnapshot(json_by_key, prefixes)
+    snapshot.queue_reads = dict(zip(queue_reads, results[first_queue_read:], strict=False))
     for listing, result in zip(listings, results[len(reads) - len(listings) :], strict=True):
         if isinstance(listing, Count):
             snapshot.results[listing] = result
@@ -121,12 +127,13 @@ def commit_command(
     reservations: Collection[str],
     ignored: Collection[str] = (),
     additions: Sequence[Addition] = (),
+    queue_reads: QueueReads | None = None,
 ) -> Command:
     """
     Return a request that applies *writes* and ends our *reservations*, if *read_set* is unchanged.
 
     It also requires that nobody else has reserved a key that it replaces. *ignored* names the
-    invalid reservations. The *additions* follow the writes.
+    invalid reservations. The *additions* follow the writes, and rest on the *queue_reads*.
     """
     conditions = [
         _unchanged_condition(key, value) for key, value in read_set.items() if value is not None
@@ -146,6 +153,7 @@ def commit_command(
         commands = mark_stepwise([*map(_write_command, writes)])
     type_checks = dict.fromkeys(addition.type_check for addition in additions)
     conditions += [expect_result(type_check, ()) for type_check in type_checks]
+    conditions += starmap(expect_result, (queue_reads or {}).items())
     commands += merge_additions(additions)
     if reservations:
         commands.append(("DEL", *sorted(reservations)))

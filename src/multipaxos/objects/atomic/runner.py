@@ -36,6 +36,7 @@ from multipaxos.objects.atomic.attempt import (
     Attempt,
     BufferedWrite,
     JsonByKey,
+    QueueReads,
     ReadSnapshot,
     current_attempt,
 )
@@ -80,6 +81,7 @@ class CommitBatch:
 
     calls: list[AtomicCall] = field(default_factory=list)
     read_set: JsonByKey = field(default_factory=dict)
+    queue_reads: QueueReads = field(default_factory=dict)
     writes: list[BufferedWrite] = field(default_factory=list)
     restarted_calls: list[AtomicCall] = field(default_factory=list)
     """The calls that are left out, because they need keys that were not read."""
@@ -288,7 +290,8 @@ class AtomicRunner(ABC):
             listings = [*calls[0].listings] if len(calls) == 1 else []
             for call in calls:
                 call.read_failure = call.read_failure or NOT_READ_IN_TIME
-            snapshot = await requests.read_snapshot(send, keys, listings)
+            queue_reads = [*{read: None for call in calls for read in call.queue_reads}]
+            snapshot = await requests.read_snapshot(send, keys, listings, queue_reads)
             for call in calls:
                 call.read_failure = ""
             batch = self._run_all(self._drop_expired_calls(calls), snapshot)
@@ -302,8 +305,9 @@ class AtomicRunner(ABC):
         """Run *calls* one after the other, and finish those that need no commit."""
         batch = CommitBatch()
         written: JsonByKey = {}
+        unique_items: dict[str, int] = {}
         for call in self._in_running_order(calls):
-            attempt = Attempt(self.store, snapshot, written)
+            attempt = Attempt(self.store, snapshot, written, unique_items)
             self._run_attempt(call, attempt)
             if call.is_done:
                 continue
@@ -312,10 +316,12 @@ class AtomicRunner(ABC):
                 continue
             read_set = {key: value for key, value in attempt.read_set.items() if key not in written}
             has_read_uncommitted = len(read_set) < len(attempt.read_set)
-            if call.is_writer or has_read_uncommitted:
+            if call.is_writer or has_read_uncommitted or attempt.has_used_earlier_item:
                 batch.calls.append(call)
                 batch.read_set |= read_set
+                batch.queue_reads |= call.queue_reads
                 batch.writes += call.writes
+                unique_items.update(filter(None, (each.unique_item for each in call.additions)))
                 written |= {write.key: write.json_value for write in call.writes}
             else:
                 call.finish()
@@ -337,7 +343,7 @@ class AtomicRunner(ABC):
         ignored = {name for call in writers for name in call.invalid_reservations}
         additions = [addition for call in writers for addition in call.additions]
         request = requests.commit_command(
-            batch.read_set, batch.writes, reservations, ignored, additions
+            batch.read_set, batch.writes, reservations, ignored, additions, batch.queue_reads
         )
         try:
             results = await send(request)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from inspect import isawaitable, signature
 from math import inf
-from typing import Any, ClassVar, Generic, TypeVar, Unpack
+from typing import Any, ClassVar, Generic, NoReturn, TypeVar, Unpack
 
 from multipaxos.client.errors import ClosedError
 from multipaxos.errors import MultipaxosError
@@ -52,7 +52,9 @@ class Worker:
         """Set before the last look at *should_stop*, and until the job's end is recorded."""
         self.started_at = self.runner.now()
         self.stop_requested: EventLike = self.runner.new_event()
-        self.ended = self.runner.new_event()
+        self.ended: EventLike = self.runner.new_event()
+        self.is_awaited = True
+        """False once ``stop`` has run out of time. The process then ends without the jobs."""
 
     @property
     def should_stop(self) -> bool:
@@ -63,6 +65,11 @@ class Worker:
     def is_busy(self) -> bool:
         """Whether a job is running, or its end is not recorded yet."""
         return self.is_running_job
+
+    @property
+    def awaits_job(self) -> bool:
+        """Whether the end of the event loop would cancel a job."""
+        return self.is_busy and is_async_function(self.job)
 
     def request_stop(self) -> None:
         """Begin no more jobs, and return at once."""
@@ -78,6 +85,18 @@ class Worker:
     async def call_job(self, *arguments: object, cancel_event: EventLike | None = None) -> bool:
         """Run the job; return False if it is a coroutine, and *cancel_event* has cancelled it."""
         job = partial(self.job, *arguments)
+        is_async = is_async_function(self.job)
+        return await self.call_function(job, is_async=is_async, cancel_event=cancel_event)
+
+    async def call_function(
+        self,
+        job: Callable[[], object],
+        *,
+        is_async: bool,
+        cancel_event: EventLike | None = None,
+        leave_event: EventLike | None = None,
+    ) -> bool:
+        """Like :meth:`call_job`. Under asyncio, *leave_event* ends the wait for a job's thread."""
         runner: Any = self.runner
         if not runner.is_async:
             # As in a task, context variables do not outlive the job, such as Django's time zone.
@@ -86,12 +105,11 @@ class Worker:
         from asyncio import CancelledError  # noqa: PLC0415 - blocking programs do not need asyncio
 
         try:
-            if is_async_function(self.job):
+            if is_async:
                 result = job()
             else:
-                result = await runner.run_in_thread(
-                    partial(call_plain_job, job), self._outlast_loop
-                )
+                plain_job = partial(_call_in_thread, job)
+                result = await runner.run_in_thread(plain_job, self._outlast_loop, leave_event)
             # A lambda or a decorator may return a coroutine.
             if isawaitable(result):
                 return await self._await_in_task(result, cancel_event or runner.new_event())
@@ -105,31 +123,48 @@ class Worker:
     async def _outlast_loop(self, call: RecipeCall) -> None:
         """Keep the leases of a job in a thread, for which the end of the event loop must wait."""
         self.request_stop()
-        log_wait(self.recipe.description)
+        if self.is_awaited:
+            log_wait(self.recipe.description)
         await self.recipe.leases.run_renewal_loop(call)
 
     async def _await_in_task(self, work: Awaitable[object], cancel_event: EventLike) -> bool:
         runner: Any = self.runner
         has_finished = False
-        exit_request: SystemExit | None = None
+        job_error: BaseException | None = None
 
         async def await_work() -> None:
-            nonlocal has_finished, exit_request
+            nonlocal has_finished, job_error
             task = runner.current_caller()
             self.threads_or_tasks.add(task)
             try:
                 prepare_job()
                 await work
                 has_finished = True
-            except SystemExit as error:  # If it ended a task, it would also end the event loop.
-                exit_request = error
+            except runner.interruptions:
+                raise
+            except BaseException as error:  # noqa: BLE001 - SystemExit would end the event loop
+                job_error = error
             finally:
                 self.threads_or_tasks.discard(task)
 
         await runner.run_until_event(cancel_event, await_work())
-        if exit_request is not None:
-            raise exit_request
+        if job_error is not None:
+            _raise_as_job_error(job_error)
         return has_finished
+
+
+def _call_in_thread(job: Callable[[], object]) -> object:
+    try:
+        return call_plain_job(job)
+    except BaseException as error:  # noqa: BLE001 - it is raised again
+        _raise_as_job_error(error)
+
+
+def _raise_as_job_error(error: BaseException) -> NoReturn:
+    """Raise *error* so that no task takes it for its own end, as it would a panic from Rust."""
+    if isinstance(error, Exception | SystemExit):
+        raise error
+    raise RuntimeError(f"the job has raised {error!r}") from error
 
 
 W = TypeVar("W", bound=Worker)
@@ -197,13 +232,21 @@ class WorkerRecipe(KeyedRecipe, ABC, Generic[W]):
         if (worker := self._worker) is not None:
             worker.request_stop()
 
-    async def _stop_worker(self) -> None:
+    async def _stop_worker(self, timeout_seconds: float = inf) -> bool:
+        """Return whether the worker has ended. One of its own jobs does not wait for that."""
         check_for_fork()
         web_servers.starts.pop(self, None)
         worker = self._worker
-        self._request_stop()
-        if worker is not None and self.runner.current_caller() not in worker.threads_or_tasks:
-            await self.runner.wait_for(worker.ended, inf)
+        if worker is None:
+            return True
+        worker.request_stop()
+        if self.runner.current_caller() in worker.threads_or_tasks:
+            return False
+        await self.runner.wait_for(worker.ended, timeout_seconds)
+        if not worker.ended.is_set():
+            worker.is_awaited = False
+            REGISTRY.discard(worker)
+        return worker.ended.is_set()
 
     async def _run_worker(self, worker: W) -> None:
         worker.threads_or_tasks.add(self.runner.current_caller())
@@ -211,7 +254,7 @@ class WorkerRecipe(KeyedRecipe, ABC, Generic[W]):
             await self._repeat_until_stopped(worker)
             await self._wind_down(worker)
         except self.runner.cancellations:  # Only the end of the event loop cancels this task.
-            if worker.is_busy and is_async_function(worker.job):
+            if worker.awaits_job:
                 log.warning(
                     "the end of the event loop has cancelled a job of %s: await stop() first",
                     self.description,

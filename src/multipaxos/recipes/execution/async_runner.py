@@ -1,11 +1,12 @@
 """Provides waiting and background jobs under asyncio, for recipes such as locks and queues."""
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
-from typing import Any, cast
+from typing import Any, ClassVar, cast
 from weakref import WeakSet
 
 from typing_extensions import override
@@ -28,6 +29,8 @@ class AsyncRunner(RecipeRunner):
 
     is_async = True
     cancellations = (asyncio.CancelledError,)
+    interruptions: ClassVar[tuple[type[BaseException], ...]] = (*cancellations, KeyboardInterrupt)
+    """What may be raised in a job's coroutine without being the job's own error."""
 
     @override
     def after_fork(self) -> None:
@@ -92,26 +95,41 @@ class AsyncRunner(RecipeRunner):
         if tasks := [task for task in self._cleanup_tasks if not task.done()]:
             await asyncio.wait(tasks, timeout=GRACE_SECONDS)
 
-    async def run_in_thread(self, work: Callable[[], object], meanwhile: JobFunction) -> object:
+    async def run_in_thread(
+        self, work: Callable[[], object], meanwhile: JobFunction, leave_event: Any = None
+    ) -> object:
         """
         Return the result of *work*, even after a cancellation, which cannot stop a thread.
 
-        The job *meanwhile* runs from such a cancellation until *work* has ended.
+        The job *meanwhile* runs from such a cancellation until *work* has ended. If *leave_event*
+        is set first, return None, and let nothing wait for the thread.
         """
         loop = asyncio.get_running_loop()
-        has_ended = asyncio.Event()
+        has_ended = leave_event or asyncio.Event()
+        future: Future[object] = Future()
+
+        def run() -> None:
+            try:
+                future.set_result(work())
+            except BaseException as error:  # noqa: BLE001 - the caller gets it
+                future.set_exception(error)
+            with suppress(RuntimeError):  # The thread was left behind, and the loop is closed.
+                loop.call_soon_threadsafe(has_ended.set)
+
         # Long jobs could fill the loop's default executor, which also resolves the servers' names.
-        executor = ThreadPoolExecutor(1, thread_name_prefix="multipaxos job")
-        future = executor.submit(copy_context().run, work)
-        executor.shutdown(wait=False)
-        future.add_done_callback(lambda _: loop.call_soon_threadsafe(has_ended.set))
+        threading.Thread(
+            target=copy_context().run,
+            args=[run],
+            name="multipaxos job",
+            daemon=leave_event is not None,
+        ).start()
         try:
             await has_ended.wait()
         except asyncio.CancelledError:
             cast("asyncio.Task[Any]", self.current_caller()).uncancel()
             await self.run_until_event(has_ended, self.run_job(meanwhile))
             await has_ended.wait()
-        return future.result()
+        return future.result() if future.done() else None
 
     async def run_until_event(self, event: Any, work: Awaitable[object]) -> None:
         """Await *work*, but cancel it once *event* is set."""

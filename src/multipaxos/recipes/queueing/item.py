@@ -7,6 +7,7 @@ from weakref import finalize
 from typing_extensions import override
 
 from multipaxos.recipes.leasing.leases import HeldLease
+from multipaxos.recipes.queueing.records import Entry
 
 
 class ReferenceTracker:
@@ -32,7 +33,7 @@ class Item:
     """
     An item that this worker has taken: its unique *number*, its *text* and its :attr:`value`.
 
-    *attempt* is 1 at first, and rises each time that the job raises or the item is given back.
+    *attempt* is 1 at first, and rises with each attempt that is used up, and with ``give_back``.
 
     The *token* is higher than any earlier worker's on this item. Anything that the work changes
     should refuse a token lower than one it has seen, because a paused worker does not know that
@@ -51,6 +52,8 @@ class Item:
     _is_for_job: bool = field(default=False, repr=False, compare=False)
     """Whether the worker of ``start`` has the item, and will finish it."""
     _use: ReferenceTracker | None = field(default=None, repr=False, compare=False)
+    _entry: Entry | None = field(default=None, repr=False, compare=False)
+    """An item that release 0.15.0 has pickled lacks this attribute."""
 
     @property
     def value(self) -> Any:

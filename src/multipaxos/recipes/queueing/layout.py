@@ -1,113 +1,95 @@
-"""The keys of a queue, the stored form of an item, and the commands that move an item."""
+"""The keys of a queue, and the commands that add, keep and remove an item."""
 
-import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import count
-from typing import NamedTuple, Self
+from enum import StrEnum
+from hashlib import blake2b
+from itertools import chain
+from math import floor
+from typing import NamedTuple
 
+from multipaxos.machines.declaring.command_parser import KEY_CHARACTERS_MAX
 from multipaxos.machines.keyspace.recipe_formats import NEW_ITEM_PREFIX, QUEUE_WAKE_SUFFIX
 from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.queueing.records import INLINE_CHARACTERS_MAX, Record
 
+QUEUE_KEY_CHARACTERS_MAX = KEY_CHARACTERS_MAX - 45
+"""This leaves room for the longest suffix."""
+PRIORITY_MAX = 100
+PRIORITY_STEP_MS = 2**44
+"""What a step of priority is worth among the waiting items. No due time is that far from 1970."""
+PRIORITY_FRACTIONS = 256
+"""The score of a delayed item is its due time, plus its priority in such fractions."""
 WAKE_TTL_MS = "1000"
 RETRIED = "retried"
-GIVEN_BACK = -1
-"""The *deaths* of a claim that was left on purpose, so that taking it over counts none."""
-
-_RECORD = re.compile(r"([0-9]{1,20}) ([0-9]{1,20}) ([0-9]{1,20}) ([0-9]{1,20}) (.*)", re.DOTALL)
-_delay_numbers = count()
+RELEASED = "released"
+"""The value of the lease of a claim that was left on purpose, so that it counts as no death."""
 
 
-class Record(NamedTuple):
-    """An item as it is stored: its fields in this order, separated by spaces."""
+class News(StrEnum):
+    """What a write means to an idle worker. It is the last word of the wake key's value."""
 
-    number: int
-    due_ms: int
-    """The Unix time from which a worker may take the item."""
-    failures: int
-    """How often its job has raised, or it was given back."""
-    deaths: int
-    """How often its worker has died. The claim that holds the item may know of further deaths."""
-    text: str
-
-    @property
-    def serialized(self) -> str:
-        """The record as stored."""
-        return " ".join(map(str, self))
+    WAITING = "waiting"
+    """An item can be claimed."""
+    NOTHING = "nothing"
+    OTHER = "other"
+    """The worker must look at the queue. Any unknown word means the same."""
 
 
-def parse_record(stored: str) -> Record:
-    """Parse *stored*. Text that somebody has pushed by hand becomes an item, and blocks nothing."""
-    match = _RECORD.fullmatch(stored)
-    if match is None:
-        return Record(0, 0, 0, 0, stored)
-    number, due_ms, failures, deaths, text = match.groups()
-    return Record(int(number), int(due_ms), int(failures), int(deaths), text)
+class Place(NamedTuple):
+    """Where an item that is not claimed is: the sorted set *key*, and its *score* there."""
 
-
-class ClaimName(NamedTuple):
-    """The name of a claim. Names sort in the order in which their items left the waiting list."""
-
-    taken_at_us: int
-    deaths: int
-    """How many abandoned claims its items have passed through since then."""
-    unique_id: str
-
-    @property
-    def serialized(self) -> str:
-        """The name as it appears in keys."""
-        return ":".join(map(str, self))
-
-    @classmethod
-    def parse(cls, stored: str) -> Self:
-        """Parse *stored*. Raises ValueError."""
-        taken_at_us, deaths, unique_id = stored.split(":", 2)
-        return cls(int(taken_at_us), int(deaths), unique_id)
+    key: str
+    score: str
 
 
 @dataclass(frozen=True, slots=True)
 class QueueLayout:
     """
-    The keys of the queue *key*. All begin with ``<key>/#``, and an empty queue has none.
+    The keys of the queue *key*. All begin with ``<key>/#``, and an unused queue has none.
 
-    A watch sees only strings. So a write that may give work to an idle worker also sets a string,
-    the wake key.
+    An item exists as long as its record does. Its number is in one of the sorted sets.
     """
 
     key: str
 
     @property
     def waiting(self) -> str:
-        """A list of the records that are due, oldest first."""
-        return f"{self.key}/#waiting"
+        """A sorted set of the items that are due, in the order in which they will start."""
+        return f"{self.key}/#ready"
 
     @property
     def delayed(self) -> str:
-        """A sorted set of the names of the delayed items, by their due times."""
-        return f"{self.key}/#delayed"
+        """A sorted set of the items that are held back, by their due times."""
+        return f"{self.key}/#later"
 
     @property
     def failed(self) -> str:
-        """A sorted set of the numbers of the failed items, by the times of their failures."""
-        return f"{self.key}/#failed"
+        """A sorted set of the failed items, by the times of their failures."""
+        return f"{self.key}/#spent"
 
     @property
     def claims(self) -> str:
         """A set of the names of all claims."""
-        return f"{self.key}/#claims"
+        return f"{self.key}/#taken"
 
     @property
     def wake(self) -> str:
-        """A short-lived string, which only matters to watches."""
+        """A short-lived string for idle workers to watch, because a watch sees only strings."""
         return self.key + QUEUE_WAKE_SUFFIX
 
-    def delayed_item(self, name: str) -> str:
-        """Return the key of a list with one record. Unlike a string, LMOVE can move it unread."""
-        return f"{self.delayed}/{name}"
+    @property
+    def seats(self) -> tuple[str, str]:
+        """The strings that name the two workers that watch the wake key."""
+        return f"{self.key}/#seat/1", f"{self.key}/#seat/2"
 
-    def failed_item(self, number: int | str) -> str:
-        """Return the key of a string: a line with the item's error, followed by its record."""
-        return f"{self.failed}/{number}"
+    def record(self, number: int | str) -> str:
+        """Return the key of an item's record."""
+        return f"{self.key}/#record/{number}"
+
+    def long_text(self, number: int | str) -> str:
+        """Return the key of an item's text, if the record does not have it."""
+        return f"{self.key}/#text/{number}"
 
     def history(self, number: int | str) -> str:
         """
@@ -117,12 +99,17 @@ class QueueLayout:
         """
         return f"{self.key}/#history/{number}"
 
+    def unique(self, task: str | None, unique: str) -> str:
+        """Return the key of a list of the items of *task* with this *unique* text, newest last."""
+        digest = blake2b(ascii((task, unique)).encode(), digest_size=16).hexdigest()
+        return f"{self.key}/#unique/{digest}"
+
     def claimed(self, claim: str) -> str:
-        """Return the key of the list of the records that *claim* holds."""
-        return f"{self.key}/#claimed/{claim}"
+        """Return the key of a sorted set of the items that *claim* holds."""
+        return f"{self.claims}/{claim}"
 
     def lease(self, claim: str) -> str:
-        """Return the key that exists until *claim* is abandoned."""
+        """Return the key that names the holder of *claim*, until the claim is abandoned."""
         return f"{self.key}/#lease/{claim}"
 
     def claim_of_lease(self, lease_key: str) -> str:
@@ -131,57 +118,101 @@ class QueueLayout:
             raise ValueError(f"this release has not taken this item from the queue {self.key!r}")
         return lease_key.removeprefix(self.lease(""))
 
-    def add(self, record: Record, *, is_delayed: bool) -> tuple[Command, ...]:
-        """Return the commands that add a new item, the last of which wakes the workers."""
-        wake = ("SET", self.wake, f"{NEW_ITEM_PREFIX}{record.number}", "PX", WAKE_TTL_MS)
-        if is_delayed:
-            return *self.delay(record), wake
-        return ("RPUSH", self.waiting, record.serialized), wake
+    # -- places ------------------------------------------------------------------------------------
 
-    def type_check(self, *, is_delayed: bool) -> Command:
-        """Return a read whose result is empty, unless a key for :meth:`add` has the wrong type."""
-        return (
-            ("ZRANGE", self.delayed, "1", "0") if is_delayed else ("LRANGE", self.waiting, "1", "0")
-        )
+    def place_when_due(self, priority: int, due_ms: float) -> Place:
+        """Return the place of an item that has been due since the Unix time *due_ms*."""
+        return Place(self.waiting, str(due_ms - priority * PRIORITY_STEP_MS))
 
-    def delay(self, record: Record) -> tuple[Command, ...]:
-        """Return the commands that keep *record* until it is due."""
-        # Equal due times are sorted by name. And as each delay has another name, a worker that
-        # promotes an item late cannot end its next delay.
-        name = f"{next(_delay_numbers):012}-{record.number}-{record.failures}"
-        return (
-            ("RPUSH", self.delayed_item(name), record.serialized),
-            ("ZADD", self.delayed, str(record.due_ms), name),
-        )
+    def place_until_due(self, priority: int, due_ms: int) -> Place:
+        """Return the place of an item that will be due at the Unix time *due_ms*."""
+        return Place(self.delayed, str(due_ms + (PRIORITY_MAX - priority) / PRIORITY_FRACTIONS))
 
-    def promote(self, names: Sequence[str]) -> tuple[Command, ...]:
-        """Return the commands that make the delayed items *names* wait. Repeating is harmless."""
-        moves = [
-            ("LMOVE", self.delayed_item(name), self.waiting, "LEFT", "RIGHT") for name in names
+    def place_after(self, priority: int, *, now_ms: int, delay_ms: int) -> Place:
+        """Return the place of an item that is due after *delay_ms*."""
+        if delay_ms > 0:
+            return self.place_until_due(priority, now_ms + delay_ms)
+        return self.place_when_due(priority, now_ms)
+
+    def place_after_promotion(self, delayed_score: str) -> Place:
+        """Return the place of the delayed item with this score, once it is due."""
+        due_ms, fraction = divmod(float(delayed_score), 1)
+        return self.place_when_due(PRIORITY_MAX - round(fraction * PRIORITY_FRACTIONS), due_ms)
+
+    # -- commands ----------------------------------------------------------------------------------
+
+    def add(self, number: int, record: Record, place: Place) -> list[Command]:
+        """Return the commands that store a new item. Its *record* has the text, however long."""
+        text_pair: tuple[str, ...] = ()
+        if record.text is not None and len(record.text) > INLINE_CHARACTERS_MAX:
+            text_pair = self.long_text(number), record.text
+            record = record._replace(text=None)
+        commands: list[Command] = [
+            ("MSET", self.record(number), record.serialized, *text_pair),
+            ("ZADD", *place, str(number)),
         ]
-        return *moves, ("ZREM", self.delayed, *names)
+        if record.unique is not None:
+            commands.append(("RPUSH", self.unique(record.task, record.unique), str(number)))
+        return commands
 
-    def keep_as_failed(self, record: Record, error: str, now_ms: int) -> tuple[Command, ...]:
-        """Return the commands that keep *record* with its *error*, which is one line."""
-        return (
-            ("SET", self.failed_item(record.number), f"{error}\n{record.serialized}"),
-            ("ZADD", self.failed, str(now_ms), str(record.number)),
-        )
+    def keep(self, items: Sequence[tuple[str, Record, Place]]) -> list[Command]:
+        """Return the commands that give each item, which was claimed, its record and its place."""
+        pairs = [
+            (self.record(number), record._replace(was_claimed=True).serialized)
+            for number, record, _ in items
+        ]
+        places = ((number, place) for number, _, place in items)
+        return [("MSET", *chain.from_iterable(pairs)), *self.put_in_places(places)]
 
-    def end_claim(self, claim: str) -> tuple[Command, ...]:
-        """Return the commands that delete *claim*, with any items that it still has."""
-        return ("DEL", self.lease(claim), self.claimed(claim)), ("SREM", self.claims, claim)
+    def put_in_places(self, places: Iterable[tuple[str, Place]]) -> list[Command]:
+        """Return the commands that add numbers to their places, one command for each sorted set."""
+        members: dict[str, list[str]] = {}
+        for number, place in places:
+            members.setdefault(place.key, []).extend((place.score, number))
+        return [("ZADD", key, *pairs) for key, pairs in members.items()]
 
-    def give_back(self, claim: str, record: Record, unique_id: str) -> tuple[Command, ...]:
-        """Return the commands that replace *claim* by an abandoned claim, which keeps its place."""
-        name = ClaimName(ClaimName.parse(claim).taken_at_us, GIVEN_BACK, unique_id).serialized
-        return (
-            *self.end_claim(claim),
-            ("RPUSH", self.claimed(name), record.serialized),
-            ("SADD", self.claims, name),
-            self.wake_workers(unique_id),
-        )
+    def remove(self, items: Sequence[tuple[str, Record | None]]) -> list[Command]:
+        """
+        Return the commands that delete *items*, wherever they are. Repeating them is harmless.
 
-    def wake_workers(self, unique_id: str) -> Command:
-        """Return the command for a write that moves items. Such a write may exceed the quota."""
-        return "SET", self.wake, unique_id, "PX", WAKE_TTL_MS
+        A claim may still have their numbers. Its holder drops a number that has no record.
+        """
+        numbers = [number for number, _ in items]
+        keys = [*map(self.record, numbers)]
+        commands: list[Command] = []
+        for number, record in items:
+            if record is not None and record.text is None:
+                keys.append(self.long_text(number))
+            if record is not None and record.unique is not None:
+                commands.append(("LREM", self.unique(record.task, record.unique), "-1", number))
+        commands += [("ZREM", key, *numbers) for key in (self.waiting, self.delayed, self.failed)]
+        return [("DEL", *keys), *commands]
+
+    def end_claim(self, claim: str) -> list[Command]:
+        """Return the commands that delete *claim*, whose items have all been removed or kept."""
+        return [("DEL", self.lease(claim), self.claimed(claim)), ("SREM", self.claims, claim)]
+
+    def announce(self, news: News, unique_id: str) -> Command:
+        """Return the last command of a write that moves items. It lets that exceed the quota."""
+        return "SET", self.wake, f"{unique_id} {news}", "PX", WAKE_TTL_MS
+
+    def announce_new(self, number: int, place: Place) -> Command:
+        """Return the last command of a write that adds an item, which a full store refuses."""
+        return self.announce(self.news_of([place]), f"{NEW_ITEM_PREFIX}{number}")
+
+    def news_of(self, places: Iterable[Place]) -> News:
+        """Return what it means that items have moved to *places*."""
+        keys = {place.key for place in places}
+        if self.waiting in keys:
+            return News.WAITING
+        return News.OTHER if self.delayed in keys else News.NOTHING
+
+
+def due_ms_of(score: str) -> int:
+    """Return the Unix time at which the waiting, claimed or delayed item with *score* is due."""
+    return floor(float(score)) % PRIORITY_STEP_MS
+
+
+def scores_until(now_ms: int) -> tuple[str, str]:
+    """Return the range of the scores of the delayed items that are due at *now_ms*."""
+    return "-inf", f"({now_ms + 1}"

@@ -1,114 +1,307 @@
 """
-Migrates the items that release 0.14.0 or an earlier one has stored.
+Migrates the items that earlier releases have stored, and may still store. Nothing else knows them.
 
-There, item n is the string ``<key>/item/<n>``. ``<key>/last`` has the newest number, and all items
-below ``<key>/first`` are done. The programs of those releases must have stopped.
+Release 0.15.0 keeps whole records in lists: ``#waiting``, one for each delayed item, and one for
+each claim. A failed item is a string. In release 0.14.0, item n is the string ``<key>/item/<n>``,
+``<key>/last`` has the newest number, and all items below ``<key>/first`` are done. The programs of
+0.14.0 must have stopped.
 
-Old items are older than the waiting ones, so they move to the front of the waiting list. A worker
-moves only as many as it is about to claim, which keeps them in order.
+A worker moves all old items to today's keys, a few at each survey, except those of a claim that
+still has its lease. Each write requires that the old keys are as they were read.
 """
 
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Awaitable, Callable, Sequence
 from itertools import compress
-from typing import TypeAlias
+from typing import Any, NamedTuple
 
-from multipaxos.machines.pipelines import expect_result
+from multipaxos.machines.pipelines import expect_result, expect_value
+from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.patterns import prefix_pattern
-from multipaxos.recipes.execution.calls import RecipeCall
-from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
+from multipaxos.objects.atomic.attempt import Addition, merge_additions
+from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner, none_if_refused
+from multipaxos.recipes.queueing.layout import (
+    PRIORITY_STEP_MS,
+    News,
+    Place,
+    QueueLayout,
+    scores_until,
+)
+from multipaxos.recipes.queueing.records import NUMBER_LIMIT, NumberSource, Record
 from multipaxos.stores.store import Store
 
 FIRST_SUFFIX = "/first"
-ITEMS_PER_SCAN = 64
+COLLECTION_SUFFIXES = "/#waiting", "/#delayed", "/#claims", "/#failed"
+ITEMS_PER_WRITE = 128, 8, 1
+"""If a write is refused, the items may be too large, and the next of these counts is tried."""
 ITEMS_PER_EXISTS = 2048
+TIE_STEP_MS = 1 / 1024
+"""Keeps the items of one millisecond in the order of their list."""
+UNDATED_MS_MAX = 10**11
+"""An item of release 0.14.0 has no due time. Its number, which is below this, stands for one."""
 
-Bounds: TypeAlias = Sequence[str | None]
-"""The values of the keys ``first`` and ``last``."""
+_RECORD = re.compile(r"([0-9]{1,20}) ([0-9]{1,20}) ([0-9]{1,20}) ([0-9]{1,20}) (.*)", re.DOTALL)
+
+
+class OldItem(NamedTuple):
+    """An old item in today's terms. Its *record* has the text, however long."""
+
+    number: int
+    record: Record
+    time_ms: float
+    """When it is due, or has failed."""
+
+
+class OldCounts(NamedTuple):
+    """How many old items are in each state, and when the first waiting ones became due."""
+
+    waiting: int = 0
+    delayed: int = 0
+    running: int = 0
+    failed: int = 0
+    due_times_ms: Sequence[float] = ()
+
+
+def _parse(stored: str) -> OldItem:
+    """Parse a record of 0.15.0. Text that somebody has pushed by hand has the number 0."""
+    match = _RECORD.fullmatch(stored)
+    if match is None:
+        return OldItem(0, Record(stored), 0)
+    number, due_ms, failures, deaths = map(int, match.groups()[:-1])
+    was_claimed = bool(failures or deaths)
+    record = Record(match[5], was_claimed=was_claimed, failures=failures, deaths=deaths)
+    return OldItem(number, record, min(due_ms, PRIORITY_STEP_MS - 1) or number % UNDATED_MS_MAX)
 
 
 class OldItems:
     """The old items of one queue, as *call* sees them."""
 
-    def __init__(self, layout: QueueLayout, call: RecipeCall) -> None:
+    def __init__(self, layout: QueueLayout, runner: RecipeRunner, call: RecipeCall) -> None:
         self._layout = layout
+        self._runner = runner
         self._call = call
-        self._first_key = layout.key + FIRST_SUFFIX
-        self._last_key = f"{layout.key}/last"
-        self.bounds_read = ("MGET", self._first_key, self._last_key)
+        collections = [layout.key + suffix for suffix in COLLECTION_SUFFIXES]
+        self._waiting, self._delayed, self._claims, self._failed = collections
+        self._first = layout.key + FIRST_SUFFIX
+        self._last = f"{layout.key}/last"
+        self.presence_read = ("EXISTS", *collections, self._last)
+        """A read whose result is 0 if there are no old items."""
 
-    async def count(self, bounds: Bounds) -> int:
-        """Return the number of old items that are not done."""
-        blocks = _split(_numbers(bounds), ITEMS_PER_EXISTS)
-        return sum([await self._count_items(block) for block in blocks])
+    # -- reading -----------------------------------------------------------------------------------
 
-    async def adopt(self, bounds: Bounds, count: int, unique_id: str) -> int:
-        """Move up to *count* items to the waiting list, and return their number."""
-        first, last = bounds
-        _, front = await self._call.execute("LINDEX", self._layout.waiting, "0")
-        if front is not None and parse_record(front).due_ms == 0:
-            return 0  # An older item has been moved already.
-        if numbers := await self._first_numbers(_numbers(bounds), count):
-            return await self._move(numbers, first, unique_id)
-        bound_values = {self._first_key: first, self._last_key: last}
-        token_key = f"{self._layout.key}/token"
-        await self._call.transact(bound_values, ("DEL", *bound_values, token_key))
-        return 0
-
-    async def _first_numbers(self, numbers: range, count: int) -> list[int]:
-        """Return the first *count* of *numbers* whose items exist."""
-        found: list[int] = []
-        for block in _split(numbers, ITEMS_PER_EXISTS):
-            if not await self._count_items(block):
-                continue
-            for chunk in _split(block, ITEMS_PER_SCAN):
-                reads = (("EXISTS", self._item_key(number)) for number in chunk)
-                _, exist = await self._call.read_all(*reads)
-                found += compress(chunk, exist)
-                if len(found) >= count:
-                    return found[:count]
-        return found
-
-    async def _move(self, numbers: list[int], first: str | None, unique_id: str) -> int:
-        head = str(numbers[-1] + 1)
-        item_keys = [*map(self._item_key, numbers)]
-        _, texts = await self._call.read_all(*(("GET", key) for key in item_keys))
-        items = zip(numbers, texts, strict=True)
-        records = [Record(number, 0, 0, 0, text).serialized for number, text in items]
-        reply = await self._call.transact(
-            {},
-            ("DEL", *item_keys),
-            ("LPUSH", self._layout.waiting, *reversed(records)),
-            ("CAS", self._first_key, first, head) if first else ("SETNX", self._first_key, head),
-            self._layout.wake_workers(unique_id),
-            conditions=[expect_result(("EXISTS", *item_keys), len(item_keys))],
+    async def count(self, now_ms: int) -> OldCounts:
+        """Count the items. One that moves meanwhile may count twice, but is not missed."""
+        if not await self._read(*self.presence_read):
+            return OldCounts()
+        _, (waiting, due, delayed, failed, front, first_due, claims) = await self._call.read_all(
+            ("LLEN", self._waiting),
+            ("ZCOUNT", self._delayed, *scores_until(now_ms)),
+            ("ZCARD", self._delayed),
+            ("ZCARD", self._failed),
+            ("LRANGE", self._waiting, "0", "0"),
+            ("ZRANGE", self._delayed, "0", "0", "WITHSCORES"),
+            ("SMEMBERS", self._claims),
         )
-        return 0 if reply.result is None else len(numbers)
+        running = 0
+        for claim in claims:
+            length, has_lease = await self._read_claim(claim)
+            # A claim that has just ended may have been followed by another.
+            running += max(1, length) if has_lease or not length else 0
+            waiting += 0 if has_lease else length
+        for block in _split(await self._numbers_of_0_14(), ITEMS_PER_EXISTS):
+            waiting += await self._read("EXISTS", *map(self._key_in_0_14, block))
+        due_times_ms = [_parse(stored).time_ms for stored in front]
+        due_times_ms += map(float, first_due[1:] if due else ())
+        return OldCounts(waiting + due, delayed - due, running, failed, due_times_ms)
 
-    async def _count_items(self, numbers: range) -> int:
-        _, count = await self._call.execute("EXISTS", *map(self._item_key, numbers))
-        return int(count)
+    async def newest_failed(self, count: int) -> list[OldItem]:
+        """Return up to *count* failed items."""
+        newest_first = ("+inf", "-inf", "WITHSCORES", "LIMIT", "0", str(count))
+        pairs = await self._read("ZREVRANGEBYSCORE", self._failed, *newest_first)
+        items = []
+        for number, score in zip(pairs[::2], pairs[1::2], strict=True):
+            if stored := await self._read("GET", f"{self._failed}/{number}"):
+                items.append(_parse_failed(stored, score))
+        return items
 
-    def _item_key(self, number: int) -> str:
+    # -- moving ------------------------------------------------------------------------------------
+
+    async def adopt_some(self) -> bool:
+        """Move some items of each kind; return whether there may be more that can be moved."""
+        movers = self._move_0_14, self._move_unclaimed, self._move_delayed, self._move_failed
+        return any([await _with_fewer_if_refused(move) for move in movers])
+
+    async def adopt_failed(self) -> None:
+        """Move all failed items."""
+        while await _with_fewer_if_refused(self._move_failed):
+            pass
+
+    async def _move_unclaimed(self, count: int) -> bool:
+        """Move the items of an abandoned claim. If there is none, make one of waiting items."""
+        for claim in sorted(await self._read("SMEMBERS", self._claims)):
+            length, has_lease = await self._read_claim(claim)
+            if not has_lease:
+                return await self._move_claim(claim, length, count)
+        if not (count := min(count, await self._read("LLEN", self._waiting))):
+            return False
+        claim = f"0:-1:{self._runner.new_id()}"  # To 0.15.0, this is a claim that was given back.
+        moves = [("LMOVE", self._waiting, self._claimed(claim), "LEFT", "RIGHT")] * count
+        await self._call.transact({}, *moves, ("SADD", self._claims, claim), self._announcement())
+        length, _ = await self._read_claim(claim)
+        return await self._move_claim(claim, length, count)
+
+    async def _move_claim(self, claim: str, length: int, count: int) -> bool:
+        key = self._claimed(claim)
+        items = [*map(_parse, await self._read("LRANGE", key, "0", str(count - 1)))]
+        deaths = int(claim.split(":")[1]) + 1
+        for index, (number, record, due_ms) in enumerate(items):
+            if index and due_ms == int(items[index - 1].time_ms):
+                due_ms = items[index - 1].time_ms + TIE_STEP_MS  # noqa: PLW2901
+            items[index] = OldItem(number, record._replace(deaths=record.deaths + deaths), due_ms)
+        removal: list[Command] = [("LTRIM", key, str(count), "-1")]
+        if length <= count:
+            removal.append(("SREM", self._claims, claim))
+        # A claim's list only shrinks, so the same length means the same items.
+        conditions = [
+            expect_result(("LLEN", key), length),
+            expect_value(self._layout.lease(claim), None),
+        ]
+        return await self._move(items, self._place_when_due, removal, conditions)
+
+    async def _move_delayed(self, count: int) -> bool:
+        if not (names := await self._read("ZRANGE", self._delayed, "0", str(count - 1))):
+            return False
+        keys = [f"{self._delayed}/{name}" for name in names]
+        _, records = await self._call.read_all(*(("LINDEX", key, "0") for key in keys))
+        items = [_parse(stored) for stored in records if stored is not None]
+        removal = [("DEL", *keys), ("ZREM", self._delayed, *names)]
+        # No name is used twice.
+        conditions = [expect_result(("EXISTS", *keys), len(items))]
+        return await self._move(items, self._place_until_due, removal, conditions)
+
+    async def _move_failed(self, count: int) -> bool:
+        pairs = await self._read("ZRANGE", self._failed, "0", str(count - 1), "WITHSCORES")
+        numbers, scores = tuple(pairs[::2]), tuple(pairs[1::2])
+        if not numbers:
+            return False
+        keys = [f"{self._failed}/{number}" for number in numbers]
+        failures = zip(await self._read("MGET", *keys), scores, strict=True)
+        items = [_parse_failed(stored, score) for stored, score in failures if stored is not None]
+        removal = [("DEL", *keys), ("ZREM", self._failed, *numbers)]
+        conditions = [expect_result(("ZMSCORE", self._failed, *numbers), scores)]
+        return await self._move(items, self._place_when_failed, removal, conditions)
+
+    async def _move_0_14(self, count: int) -> bool:
+        first, last = await self._read("MGET", self._first, self._last)
+        if last is None:
+            return False
+        bounds = {self._first: first, self._last: last}
+        numbers = await self._first_in_0_14(_between(first, last), count)
+        if not numbers:
+            await self._call.transact(bounds, ("DEL", *bounds, f"{self._layout.key}/token"))
+            return False
+        keys = [*map(self._key_in_0_14, numbers)]
+        texts = zip(numbers, await self._read("MGET", *keys), strict=True)
+        items = [
+            OldItem(number, Record(text), number) for number, text in texts if text is not None
+        ]
+        removal = [("DEL", *keys), ("SET", self._first, str(numbers[-1] + 1))]
+        conditions = [expect_result(("EXISTS", *keys), len(keys))]
+        return await self._move(items, self._place_when_due, removal, conditions)
+
+    async def _first_in_0_14(self, numbers: range, count: int) -> list[int]:
+        """Return those of the first *numbers* whose items exist, but at most *count*."""
+        for block in _split(numbers, ITEMS_PER_EXISTS):
+            if await self._read("EXISTS", *map(self._key_in_0_14, block)):
+                for chunk in _split(block, ITEMS_PER_WRITE[0]):
+                    reads = (("EXISTS", self._key_in_0_14(number)) for number in chunk)
+                    _, exist = await self._call.read_all(*reads)
+                    if any(exist):
+                        return [*compress(chunk, exist)][:count]
+        return []
+
+    async def _move(
+        self,
+        items: Sequence[OldItem],
+        place_of: Callable[[float], Place],
+        removal: Sequence[Command],
+        conditions: Sequence[Command],
+    ) -> bool:
+        """Add *items* in one write with their *removal*. Return True, also after a conflict."""
+        layout = self._layout
+        numbers = await self._unused_numbers(items)
+        additions = (
+            Addition(tuple(layout.add(number, item.record, place_of(item.time_ms))), ())
+            for number, item in zip(numbers, items, strict=True)
+        )
+        commands = *removal, *merge_additions(additions), self._announcement()
+        await self._call.transact({}, *commands, conditions=conditions)
+        return True
+
+    async def _unused_numbers(self, items: Sequence[OldItem]) -> list[int]:
+        """Return the items' numbers. An item gets a new one if it has none, or if that is taken."""
+        reads = [("EXISTS", self._layout.record(item.number)) for item in items]
+        are_taken = (await self._call.read_all(*reads)).result if reads else ()
+        source = NumberSource(self._runner, NUMBER_LIMIT)
+        numbers: list[int] = []
+        for item, is_taken in zip(items, are_taken, strict=True):
+            is_usable = item.number and not is_taken and item.number not in numbers
+            numbers.append(item.number if is_usable else source.next()[0])
+        return numbers
+
+    def _place_when_due(self, due_ms: float) -> Place:
+        return self._layout.place_when_due(0, due_ms)
+
+    def _place_until_due(self, due_ms: float) -> Place:
+        return self._layout.place_until_due(0, int(due_ms))
+
+    def _place_when_failed(self, failed_ms: float) -> Place:
+        return Place(self._layout.failed, str(failed_ms))
+
+    def _announcement(self) -> Command:
+        return self._layout.announce(News.OTHER, self._runner.new_id())
+
+    async def _read_claim(self, claim: str) -> tuple[int, bool]:
+        reads = ("LLEN", self._claimed(claim)), ("EXISTS", self._layout.lease(claim))
+        _, (length, has_lease) = await self._call.read_all(*reads)
+        return length, bool(has_lease)
+
+    async def _numbers_of_0_14(self) -> range:
+        return _between(*await self._read("MGET", self._first, self._last))
+
+    async def _read(self, *command: str) -> Any:
+        return (await self._call.execute(*command)).result
+
+    def _claimed(self, claim: str) -> str:
+        return f"{self._layout.key}/#claimed/{claim}"
+
+    def _key_in_0_14(self, number: int) -> str:
         return f"{self._layout.key}/item/{number}"
 
 
-def has_old_items(bounds: Bounds) -> bool:
-    """Return whether a queue with these *bounds* may still have old items."""
-    _, last = bounds
-    return last is not None
-
-
-def is_old_queue(store: Store, key: str) -> bool:
-    """Return whether *key* is that of a queue with old items."""
+def is_queue_of_0_14(store: Store, key: str) -> bool:
+    """Return whether *key* is that of a queue with items of release 0.14.0."""
     bounds = store.call("MGET", key + FIRST_SUFFIX, f"{key}/last")
     has_bounds = all(bound and bound.isdecimal() for bound in bounds)
     return has_bounds and next(store.scan(prefix_pattern(f"{key}/item/")), None) is not None
 
 
-def _numbers(bounds: Bounds) -> range:
-    first, last = bounds
+async def _with_fewer_if_refused(move: Callable[[int], Awaitable[bool]]) -> bool:
+    for count in ITEMS_PER_WRITE[:-1]:
+        if (has_more := await none_if_refused(move(count))) is not None:
+            return has_more
+    return await move(ITEMS_PER_WRITE[-1])
+
+
+def _parse_failed(stored: str, score: str) -> OldItem:
+    error, _, stored_record = stored.partition("\n")
+    number, record, _ = _parse(stored_record)
+    return OldItem(number, record._replace(error=error, was_claimed=True), float(score))
+
+
+def _between(first: str | None, last: str | None) -> range:
     return range(int(first or 1), int(last or 0) + 1)
 
 
-def _split(numbers: range, size: int) -> Iterator[range]:
-    return (numbers[start : start + size] for start in range(0, len(numbers), size))
+def _split(numbers: range, size: int) -> list[range]:
+    return [numbers[start : start + size] for start in range(0, len(numbers), size)]

@@ -11,12 +11,11 @@ A queue of jobs: each item is processed at least once, by one worker at a time.
 """
 
 from abc import ABC
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import replace
-from datetime import timedelta
 from functools import partial
 from math import ceil, inf
-from typing import Any, Unpack, cast
+from typing import Any, Concatenate, Generic, Literal, Protocol, TypeVar, Unpack, cast, overload
 
 from typing_extensions import override
 
@@ -29,45 +28,57 @@ from multipaxos.objects.loopless import FinishedCoroutine
 from multipaxos.recipes.base.recipe import RecipeOptions, StoreOrSession
 from multipaxos.recipes.base.worker import WorkerRecipe, check_count, check_job
 from multipaxos.recipes.execution.calls import RecipeCall
-from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
-from multipaxos.recipes.leasing.wait_queue import Blocked
-from multipaxos.recipes.queueing.claiming import Claim, Claimer
+from multipaxos.recipes.queueing import lookup, taking
+from multipaxos.recipes.queueing.claiming import Claimer
 from multipaxos.recipes.queueing.item import Item, ReferenceTracker
-from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
-from multipaxos.recipes.queueing.length import count_unfinished
-from multipaxos.recipes.queueing.putting import PutBatcher
+from multipaxos.recipes.queueing.layout import QUEUE_KEY_CHARACTERS_MAX, QueueLayout
+from multipaxos.recipes.queueing.lookup import ItemStatus
+from multipaxos.recipes.queueing.old_items import OldItems
+from multipaxos.recipes.queueing.options import (
+    Duration,
+    PutOptions,
+    check_name,
+    to_seconds,
+    to_time_limit,
+)
+from multipaxos.recipes.queueing.outcomes import CannotStartError, Limits, Outcome
+from multipaxos.recipes.queueing.putting import (
+    NewItem,
+    PutBatcher,
+    add_in_attempt,
+    split_into_writes,
+)
+from multipaxos.recipes.queueing.records import NUMBER_LIMIT, Entry, NumberSource, Record
+from multipaxos.recipes.queueing.running import Job
+from multipaxos.recipes.queueing.settling import Claim
+from multipaxos.recipes.queueing.task import M_co, N_co, P, R, Task, TaskOptions
 from multipaxos.recipes.queueing.worker import QueueWorker
+from multipaxos.stores.user_functions import check_function, is_async_function
 from multipaxos.system.forking import check_for_fork
 
-RETRY_FACTOR = 3
-"""Each pause between attempts is this many times as long as the one before."""
-RETRY_SECONDS_MAX = 24 * 3600
-"""The pauses stop growing at this length."""
-DELAY_SECONDS_MAX = 10**10
-"""About 300 years."""
-
-
-def _to_seconds(name: str, duration: object) -> float:
-    """Return the argument *name* in seconds. Raises TypeError or ValueError."""
-    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
-    if not isinstance(seconds, int | float):
-        raise TypeError(f"{name} must be a number or a timedelta, not {duration!r}")
-    if not -inf < seconds <= DELAY_SECONDS_MAX:
-        raise ValueError(f"{name} must be under 300 years, not {duration!r}")
-    return seconds
-
+T = TypeVar("T")
+AnyTask = Task[..., Any, Any, Any]
 
 KNOWN_KEYS_MAX = 100
 known_keys: set[str] = set()
 """The keys of the first queues that this process has made. Django's admin page shows these."""
 
 
-class BaseQueue(WorkerRecipe[QueueWorker]):
+class _Decorator(Protocol[N_co, M_co]):
+    def __call__(self, function: Callable[P, R], /) -> Task[P, R, N_co, M_co]: ...
+
+
+class _ItemDecorator(Protocol[N_co, M_co]):
+    def __call__(
+        self, function: Callable[Concatenate[Item, P], R], /
+    ) -> Task[P, R, N_co, M_co]: ...
+
+
+class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
     """Keeps items in order until a worker has finished them."""
 
     _noun = "queue"
-    _number_limit = 2**53
-    """An item's number is random. It is below this, so that JavaScript does not round it."""
+    _number_limit = NUMBER_LIMIT
 
     def __init__(
         self,
@@ -76,43 +87,142 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
         key: str,
         type: object = None,  # noqa: A002 - as in ReplicatedDict
         attempts: int = 10,
-        retry_seconds: float | timedelta = 10.0,
+        retry_seconds: Duration = 10.0,
+        time_limit_seconds: Duration | None = None,
         **options: Unpack[RecipeOptions],
     ) -> None:
         """
         Describe the queue, and send nothing yet.
 
-        The items are strings, or objects of *type*, which are stored as JSON as in a dict.
+        The items of ``put`` are strings, or objects of *type*, which are stored as JSON as in a
+        dict.
 
         Under ``start``, a job that raises gets *attempts* attempts in all. The first pause lasts
-        *retry_seconds*, and each further pause three times as long, up to a day.
+        *retry_seconds*, and each further pause three times as long, up to a day. An attempt has
+        failed once it has lasted *time_limit_seconds*.
         """
         super().__init__(store, key=key, **options)
+        if len(self.key) > QUEUE_KEY_CHARACTERS_MAX:
+            raise ValueError(f"a queue's key can have {QUEUE_KEY_CHARACTERS_MAX} characters")
         if len(known_keys) < KNOWN_KEYS_MAX:
             known_keys.add(self.key)
         check_count("attempts", attempts)
-        retry_seconds = _to_seconds("retry_seconds", retry_seconds)
+        retry_seconds = to_seconds("retry_seconds", retry_seconds)
         if retry_seconds < 0:
             raise ValueError(f"retry_seconds must be 0 or more, not {retry_seconds!r}")
         self.layout = QueueLayout(self.key)
         self._codec = None if type is None else TypedCodec(type)
-        self._attempts_max = attempts
-        self._retry_seconds = retry_seconds
+        self._limits = Limits(attempts, retry_seconds, to_time_limit(time_limit_seconds))
+        self._tasks: dict[str, AnyTask] = {}
+        make_source = partial(NumberSource, self.runner, self._number_limit)
+        self._numbers = self.runner.shared_object((NumberSource, self._number_limit), make_source)
+
+    # -- tasks -------------------------------------------------------------------------------------
+
+    @overload
+    def task(
+        self, function: Callable[P, R], /, **options: Unpack[TaskOptions]
+    ) -> Task[P, R, N_co, M_co]: ...
+
+    @overload
+    def task(
+        self, /, *, takes_item: Literal[False] = False, **options: Unpack[TaskOptions]
+    ) -> _Decorator[N_co, M_co]: ...
+
+    @overload
+    def task(
+        self, /, *, takes_item: Literal[True], **options: Unpack[TaskOptions]
+    ) -> _ItemDecorator[N_co, M_co]: ...
+
+    def task(self, function: Any = None, /, **options: Any) -> Any:
+        """
+        Register a function that ``start`` runs for the items of its ``put``. Use it as a decorator.
+
+        With ``takes_item=True``, the function gets its :class:`Item` as a first argument. Raises
+        ValueError if another function has the task's name.
+        """
+        if function is None:
+            return partial(self._register, **options)
+        return self._register(function, **options)
+
+    def _register(
+        self,
+        function: Callable[..., object],
+        *,
+        takes_item: bool = False,
+        name: str | None = None,
+        priority: int = 0,
+        **limits: Any,
+    ) -> AnyTask:
+        check_function(function, role="a task", may_be_async=self.is_async)
+        name = getattr(function, "__name__", None) if name is None else name
+        check_name("a task's name", name)
+        assert name is not None, "it was checked"
+        if (other := self._tasks.get(name)) and not other.is_redefined_by(function):
+            raise ValueError(f"{self.description} has a task {name!r} already: pass another name=")
+        if unknown := limits.keys() - {"attempts", "time_limit_seconds"}:
+            raise TypeError(f"a task has no option {min(unknown)!r}")
+        if "time_limit_seconds" in limits:
+            limits["time_limit_seconds"] = to_time_limit(limits["time_limit_seconds"])
+        own_limits = replace(self._limits, **limits)
+        check_count("attempts", own_limits.attempts)
+        options = PutOptions(priority=priority)
+        task: AnyTask = Task(
+            function, self, name=name, takes_item=takes_item, limits=own_limits, options=options
+        )
+        self._tasks[name] = task
+        return task
 
     # -- putting -----------------------------------------------------------------------------------
 
-    def _new_item(self, value: Any, delay_seconds: float | timedelta) -> tuple[int, Addition]:
-        """Return the number of a new item, and the commands that add it."""
-        delay_seconds = _to_seconds("delay_seconds", delay_seconds)
-        is_delayed = delay_seconds > 0
-        due_ms = ceil(1000 * (self.runner.time_of_day() + max(0, delay_seconds)))
-        number = self._new_number()
-        record = Record(number, due_ms, 0, 0, self._encode(value))
-        commands = self.layout.add(record, is_delayed=is_delayed)
-        return number, Addition(commands, self.layout.type_check(is_delayed=is_delayed))
+    def put(
+        self,
+        text: Any,
+        *,
+        delay_seconds: Duration = 0,
+        priority: int = 0,
+        unique: str | None = None,
+    ) -> N_co:
+        """
+        Add an item, and return its unique number. With a type, *text* is an object of that type.
 
-    def _new_number(self) -> int:
-        return int(self.runner.new_id(), 16) % self._number_limit
+        No worker gets the item before its clock says that *delay_seconds* have passed. Of the items
+        that are due, those with the highest *priority*, from -100 to 100, start first. If an item
+        with the text *unique* has not been claimed yet, this adds nothing, and returns its number.
+
+        In an atomic function, the item is committed together with the function's writes. If a call
+        outside raises UnknownOutcomeError, the item may or may not be in the queue.
+
+        Under asyncio, await the call, except in an atomic function or in a thread without an event
+        loop. There it writes before it returns.
+        """
+        options = PutOptions(delay_seconds=delay_seconds, priority=priority, unique=unique)
+        return self.put_text(self._encode(text), None, options)
+
+    def put_many(
+        self, texts: Iterable[Any], *, delay_seconds: Duration = 0, priority: int = 0
+    ) -> M_co:
+        """
+        Add an item for each of *texts* like :meth:`put`, with few writes; return their numbers.
+
+        All items are checked first. Outside an atomic function, an error of the store may leave the
+        first items added.
+        """
+        if isinstance(texts, str | bytes):
+            raise TypeError("put_many takes a list of items: for one item, call put")
+        options = PutOptions(delay_seconds=delay_seconds, priority=priority)
+        return self.put_texts([*map(self._encode, texts)], None, options)
+
+    def put_text(self, text: str, task: str | None, options: PutOptions) -> N_co:
+        """For a task: add an item whose *text* is encoded already."""
+        items = [self._new_item(text, task, options)]
+        return cast("N_co", self._put(items, lambda numbers: numbers[0]))
+
+    def put_texts(self, texts: Sequence[str], task: str | None, options: PutOptions) -> M_co:
+        """For a task: add items whose *texts* are encoded already."""
+        return cast(
+            "M_co", self._put([self._new_item(text, task, options) for text in texts], list)
+        )
 
     def _encode(self, value: Any) -> str:
         if self._codec is not None:
@@ -125,55 +235,91 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
             )
         return text
 
-    async def _send_put(self, number: int, addition: Addition) -> int:
+    def _new_item(self, text: str, task: str | None, options: PutOptions) -> NewItem:
+        layout = self.layout
+        number, now_ms = self._numbers.next()
+        delay_ms = ceil(1000 * to_seconds("delay_seconds", options.delay_seconds))
+        record = Record(text, task, int(options.priority), options.unique)
+        place = layout.place_after(record.priority, now_ms=now_ms, delay_ms=delay_ms)
+        commands = *layout.add(number, record, place), layout.announce_new(number, place)
+        type_check = ("ZRANGE", place.key, "1", "0")
+        unique_item = (
+            None if record.unique is None else (layout.unique(task, record.unique), number)
+        )
+        return NewItem(number, Addition(commands, type_check, unique_item))
+
+    def _put(self, items: Sequence[NewItem], pick: Callable[[list[int]], object]) -> object:
+        """Add *items*; return what *pick* makes of their numbers, or a coroutine for that."""
+        if current_attempt(self._store):
+            return pick(self._add_in_attempt(items))
+        if not self.is_async:
+            return pick(run_blocking(self._send(items)))
+        if self.runner.can_caller_await():
+            return _then(partial(self._send, items), pick)
+        make_atomic = self._store._atomic_without_loop  # noqa: SLF001 - not for users
+        numbers = []
+        for part in split_into_writes(items):
+            numbers += make_atomic(partial(self._add_in_attempt, part))()
+        return FinishedCoroutine(pick(numbers))
+
+    def _add_in_attempt(self, items: Sequence[NewItem]) -> list[int]:
+        attempt = current_attempt(self._store)
+        assert attempt is not None, "this is an atomic function"
+        return [add_in_attempt(attempt, item, self.layout) for item in items]
+
+    async def _send(self, items: Sequence[NewItem]) -> list[int]:
+        """Add *items*, which have the same options, outside an atomic function."""
         check_for_fork()
-        batcher = self.runner.shared_object(addition.type_check, partial(PutBatcher, self.runner))
-        await batcher.put(addition)
-        return number
+        if items and items[0].addition.unique_item is not None:
+            numbers = self.store.atomic(partial(self._add_in_attempt, items))()
+            return cast("list[int]", await numbers if self.is_async else numbers)
+        for part in split_into_writes(items):
+            type_check = part[0].addition.type_check
+            batcher = self.runner.shared_object(type_check, partial(PutBatcher, self.runner))
+            await batcher.put([item.addition for item in part])
+        return [item.number for item in items]
 
-    # -- taking ------------------------------------------------------------------------------------
+    # -- finding -----------------------------------------------------------------------------------
 
-    async def _wait_for_claim(self, call: RecipeCall) -> Claim | None:
-        # A session, as in ZooKeeper, keeps all of its leases alive itself.
-        auto_renews = self.session is None
-        claimer = Claimer(self.layout, self.leases, auto_renews=auto_renews, on_lost=self.on_lost)
-        runner = self.runner
-        # One caller of a store watches an empty queue, so that a new item does not wake them all.
-        turns = runner.shared_object(self.layout, lambda: ConcurrencyLimiter(1, runner.new_event))
-        turn = None
-        try:
-            while isinstance(result := await claimer.try_to_claim(1, call), Blocked):
-                if result.has_lost_race:
-                    continue  # Another worker was quicker.
-                if call.deadline.has_passed:
-                    return None
-                turn = turn or turns.request_permit()
-                if turn.is_set():
-                    await claimer.wait(result, call)
-                else:
-                    await call.wait(turn, call.deadline.seconds_left)
-            return result
-        finally:
-            if turn is not None:
-                turns.release_permit(turn)
+    async def _find_number(
+        self, number: int | None, unique: str | None, task: AnyTask | None, call: RecipeCall
+    ) -> int | None:
+        if (number is None) == (unique is None):
+            raise TypeError("pass either an item's number or unique=")
+        if unique is None:
+            if not isinstance(number, int):
+                raise TypeError(
+                    f"an item's number is an int, not {number!r}: use int(), or unique="
+                )
+            return number
+        check_name("unique", unique)
+        names = [None, *self._tasks] if task is None else [task.name]
+        return await lookup.find_by_unique(self.layout, names, unique, call)
 
-    def make_item(self, record: Record, claim: Claim) -> Item:
-        """Return the item for *record*, which *claim* holds."""
-        value, misfit = record.text, ""
-        if self._codec is not None:
-            try:
-                value = self._codec.decode_and_track(f"{self.key}/{record.number}", record.text)
-            except Exception as error:  # noqa: BLE001 - the type's validators may raise anything
-                misfit = str(error) or repr(error)
-        lease = claim.lease
-        attempt = record.failures + 1
-        return Item(record.number, record.text, lease.token, lease, attempt, value, misfit)
+    def _cancellation_commands(self, number: int) -> Sequence[Command]:  # noqa: ARG002 - for subclasses
+        return ()
+
+    def _now_ms(self) -> int:
+        return round(1000 * float(self.runner.time_of_day()))
 
     # -- running jobs ------------------------------------------------------------------------------
 
-    def _start(self, job: Callable[[Item], object], concurrency: int) -> None:
-        check_job(job, "item", may_be_async=self.is_async)
+    def start(self, job: Callable[[Item], object] | None = None, concurrency: int = 1) -> None:
+        """
+        Return at once, and run the items' tasks in the background, up to *concurrency* at a time.
+
+        For an item without a task, call ``job(item)``. An item is done when its job returns, and is
+        tried again later if the job raises. Jobs run in threads. Under asyncio, a coroutine
+        function runs in the event loop instead.
+
+        The worker outlasts any outage, but not a fork. Raises RuntimeError if it runs already.
+        """
+        if job is not None:
+            check_job(job, "item", may_be_async=self.is_async)
+        elif not self._tasks:
+            raise TypeError(f"{self.description} has no tasks: import them first, or pass a job")
         check_count("concurrency", concurrency)
+        job = _no_job if job is None else job
         self._start_worker(partial(QueueWorker, job, self, queue=self, concurrency=concurrency))
 
     @override
@@ -182,145 +328,146 @@ class BaseQueue(WorkerRecipe[QueueWorker]):
 
     @override
     async def _wind_down(self, worker: QueueWorker, *, has_loop_ended: bool = False) -> None:
-        if has_loop_ended:
-            await worker.put_back_unstarted()
-        await worker.wind_down()
+        await worker.wind_down(has_loop_ended=has_loop_ended)
 
-    def retry_seconds_after(self, item: Item, error: BaseException) -> float | None:  # noqa: ARG002 - for subclasses
-        """Return the pause after the job for *item* has raised; None if the item has failed."""
-        if item.attempt >= self._attempts_max:
-            return None
-        growth: int = RETRY_FACTOR ** min(item.attempt - 1, 100)
-        return max(self._retry_seconds, min(self._retry_seconds * growth, RETRY_SECONDS_MAX))
+    def make_item(self, claim: Claim, entry: Entry, text: str, *, is_for_job: bool) -> Item:
+        """For a worker: return the item for *entry*, which *claim* holds."""
+        assert entry.record is not None, "the item is not done"
+        value, misfit = text, ""
+        if self._codec is not None and entry.record.task is None:
+            try:
+                value = self._codec.decode_and_track(f"{self.key}/{entry.number}", text)
+            except Exception as error:  # noqa: BLE001 - the type's validators may raise anything
+                misfit = str(error) or repr(error)
+        lease = claim.lease
+        use = None if is_for_job else ReferenceTracker(lease)
+        attempt = entry.record.failures + 1
+        number = int(entry.number)
+        return Item(
+            number, text, lease.token, lease, attempt, value, misfit, is_for_job, use, entry
+        )
 
-    def report_failure(self, item: Item, error: BaseException) -> None:
-        """Report that *item* is about to be kept as failed. Only subclasses do so."""
+    def job_for(self, item: Item, record: Record, plain_job: Job) -> Job:  # noqa: ARG002 - for subclasses
+        """For a worker: return what runs *item*. Raises CannotStartError."""
+        if record.task is None:
+            if plain_job.function is _no_job:
+                raise CannotStartError("the item has no task, and start() was given no job")
+            return plain_job
+        if record.task not in self._tasks:
+            raise CannotStartError(f"this process has no task {record.task!r}")
+        return self._tasks[record.task].job
 
-    def closing_commands(self, item: Item) -> tuple[Command, ...]:  # noqa: ARG002 - for subclasses
-        """Return a subclass's commands for the write that records the end of a job."""
+    def plain_job(self, function: Callable[[Item], object]) -> Job:
+        """For a worker: return the job that calls *function* within this queue's limits."""
+        return Job(function, is_async_function(function), self._limits)
+
+    def running_commands(self, item: Item) -> Sequence[Command]:  # noqa: ARG002 - for subclasses
+        """For a worker: return a subclass's commands that record a long job's beginning."""
         return ()
+
+    def closing_commands(self, item: Item, outcome: Outcome) -> Sequence[Command]:  # noqa: ARG002 - for subclasses
+        """For a worker: return a subclass's commands that record the end of a job."""
+        return ()
+
+
+def _no_job(_: Item) -> None:
+    """Stands for the job of a worker that only runs tasks."""
+
+
+async def _then(work: Callable[[], Coroutine[Any, Any, T]], pick: Callable[[T], R]) -> R:
+    return pick(await work())
 
 
 class _NumberOrCoroutine(int, Coroutine[Any, Any, int], ABC):
     """For type checkers, which cannot know whether a caller of ``put`` is an atomic function."""
 
 
-class AsyncQueue(BaseQueue):
+class _NumbersOrCoroutine(list[int], Coroutine[Any, Any, list[int]], ABC):
+    """The same for ``put_many``."""
+
+
+class AsyncQueue(BaseQueue[_NumberOrCoroutine, _NumbersOrCoroutine]):
     """:class:`Queue` for asyncio."""
 
     is_async = True
 
-    def put(self, text: Any, *, delay_seconds: float | timedelta = 0) -> _NumberOrCoroutine:
+    async def stop(self, timeout_seconds: float | None = None) -> bool:
         """
-        Add an item like :meth:`Queue.put`. Await the call, except in an atomic function.
+        Take no more items in this process, and wait for its running jobs; return whether all ended.
 
-        In a thread without an event loop, it writes before it returns, and need not be awaited.
+        After *timeout_seconds*, the jobs go on and keep their items. But the end of the process no
+        longer waits for them.
         """
-        return cast("_NumberOrCoroutine", self._put(text, delay_seconds))
+        seconds = inf if timeout_seconds is None else to_seconds("timeout_seconds", timeout_seconds)
+        return await self._stop_worker(max(0, seconds))
 
-    def _put(self, text: Any, delay_seconds: float | timedelta) -> int | Coroutine[Any, Any, int]:
-        number, addition = self._new_item(text, delay_seconds)
-        if attempt := current_attempt(self._store):
-            attempt.add(addition)
-            return number
-        if self.runner.can_caller_await():
-            return self._send_put(number, addition)
-
-        def add() -> None:
-            attempt = current_attempt(self._store)
-            assert attempt is not None, "this is an atomic function"
-            attempt.add(addition)
-
-        self._store._atomic_without_loop(add)()  # noqa: SLF001 - not for users
-        return FinishedCoroutine(number)
-
-    def start(self, job: Callable[[Item], object], concurrency: int = 1) -> None:
+    async def cancel(
+        self, number: int | None = None, *, unique: str | None = None, task: AnyTask | None = None
+    ) -> bool:
         """
-        Start like :meth:`Queue.start`, in the running event loop.
+        Remove an item unless it is claimed; return whether this call has removed it.
 
-        A coroutine function runs as a task. A plain function runs in a thread, so it may block.
+        Pass the item's *number*, or a *unique* text, which names the newest item that has it. If
+        several tasks use that text, also pass the *task*. After True, no new attempt starts.
         """
-        self._start(job, concurrency)
+        with self._new_call() as call:
+            found = await self._find_number(number, unique, task, call)
+            commands = self._cancellation_commands
+            return found is not None and await lookup.cancel(self.layout, found, commands, call)
 
-    async def stop(self) -> None:
-        """Take no more items in this process, and wait for the jobs that are running here."""
-        await self._stop_worker()
+    async def status(
+        self, number: int | None = None, *, unique: str | None = None, task: AnyTask | None = None
+    ) -> ItemStatus | None:
+        """Return the status of an item, named as for :meth:`cancel`; None if it is gone."""
+        with self._new_call() as call:
+            if (found := await self._find_number(number, unique, task, call)) is None:
+                return None
+            return await lookup.read_status(self.layout, found, self._now_ms(), call)
+
+    async def length(self) -> int:
+        """Return the number of items that wait, are delayed or are being worked on."""
+        with self._new_call() as call:
+            old = await OldItems(self.layout, self.runner, call).count(self._now_ms())
+            count = await lookup.count_unfinished(self.layout, call)
+            return old.waiting + old.delayed + old.running + count
 
     async def take(self, *, timeout_seconds: float | None = None) -> Item | None:
-        """Wait up to *timeout_seconds* for the oldest item that is due; return it, or None."""
+        """Wait up to *timeout_seconds* for the first item that is due; return it, or None."""
+        # A session, as in ZooKeeper, keeps all of its leases alive itself.
+        auto_renews = self.session is None
+        claimer = Claimer(self.layout, self.leases, auto_renews=auto_renews, on_lost=self.on_lost)
         with self._outage_tolerant_call(timeout_seconds) as call:
-            if claim := await call.retry_on_outage(partial(self._wait_for_claim, call)):
-                item = self.make_item(parse_record(claim.stored_records[0]), claim)
-                return replace(item, _use=ReferenceTracker(claim.lease))
+            return await call.retry_on_outage(partial(taking.take, self, claimer, call))
         return None
 
     async def done(self, item: Item) -> bool:
         """
         Remove the finished *item* from the queue; return whether this worker still had its claim.
 
-        If the claim was lost, another worker may process the item again.
+        If the claim was lost, another worker may have begun to process the item again.
 
         In an outage this raises, and keeps trying in the background. A job of ``start`` need not
         call this: its item is done when the job returns.
         """
-        claim = self.layout.claim_of_lease(item.hold.key)
-        if item._is_for_job:  # noqa: SLF001 - part of the queue
-            return self.leases.is_held(item.hold)
-        item.hold.release_commands = self.layout.end_claim(claim)
         with self._new_call() as call:
-            return await self.leases.release_now([item.hold], call)
+            return await taking.finish(self, item, call)
 
     async def give_back(self, item: Item) -> bool:
-        """Return *item* to the front of the queue; return False if the claim was lost."""
-        layout = self.layout
-        claim = layout.claim_of_lease(item.hold.key)
-        if item._is_for_job:  # noqa: SLF001 - part of the queue
-            raise TypeError("a job cannot give its item back: raise, and it is tried again later")
-        if self.leases.is_held(item.hold):
-            now_ms = int(1000 * self.runner.time_of_day())
-            record = Record(item.number, now_ms, item.attempt, 0, item.text)
-            item.hold.release_commands = layout.give_back(claim, record, self.runner.new_id())
+        """Return *item* to its old place; return False if the claim was lost."""
         with self._new_call() as call:
-            return await self.leases.release(item.hold, call=call)
-
-    async def length(self) -> int:
-        """Return the number of items that wait, are delayed or are being worked on."""
-        with self._new_call() as call:
-            return await count_unfinished(self.layout, call)
+            return await taking.give_back(self, item, call)
 
 
-class Queue(BaseQueue):
+class Queue(BaseQueue[int, list[int]]):
     """Keeps items in order until they are done. If a worker dies, another one gets its items."""
 
     stop = blocking(AsyncQueue.stop)
+    cancel = blocking(AsyncQueue.cancel)
+    status = blocking(AsyncQueue.status)
+    length = blocking(AsyncQueue.length)
     take = blocking(AsyncQueue.take)
     done = blocking(AsyncQueue.done)
     give_back = blocking(AsyncQueue.give_back)
-    length = blocking(AsyncQueue.length)
-
-    def put(self, text: Any, *, delay_seconds: float | timedelta = 0) -> int:
-        """
-        Append an item, and return its unique number. With a type, *text* is an object of that type.
-
-        No worker gets the item before its clock says that *delay_seconds* have passed.
-
-        In an atomic function, the item is committed together with the function's writes. If a call
-        outside raises UnknownOutcomeError, the item may or may not be in the queue.
-        """
-        number, addition = self._new_item(text, delay_seconds)
-        if attempt := current_attempt(self._store):
-            attempt.add(addition)
-            return number
-        return run_blocking(self._send_put(number, addition))
-
-    def start(self, job: Callable[[Item], object], concurrency: int = 1) -> None:
-        """
-        Return at once, and call ``job(item)`` for each item, in up to *concurrency* threads.
-
-        An item is done when its job returns, and is tried again later if the job raises. The worker
-        outlasts any outage, but not a fork. Raises RuntimeError if the queue has a job already.
-        """
-        self._start(job, concurrency)
 
     def __len__(self) -> int:
         return self.length()

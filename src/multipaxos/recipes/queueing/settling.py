@@ -1,78 +1,106 @@
 """
-Records how a worker's jobs have ended, many with one write.
+Takes items out of their claims, many with one write. Each item is either done, or is kept.
 
-The write does not depend on the claims' leases, so a job that has outlived its lease is finished
-unless another worker has taken its item. It requires instead that each claim's list has the length
-that the worker knows. A list only shrinks, so it then has the same items. For the same reason, a
-write whose outcome is unknown can be repeated.
+An item that is done is deleted without any condition. So the first run that succeeds ends it, even
+if another worker has it by then. An item is kept only if its claim still has it, and it is not
+done. Neither depends on the claim's lease, and a write whose outcome is unknown can be repeated.
 """
 
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from multipaxos.machines.pipelines import expect_result
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.execution.calls import RecipeCall
-from multipaxos.recipes.leasing.leases import LeaseSet
-from multipaxos.recipes.queueing.claiming import Claim
-from multipaxos.recipes.queueing.layout import QueueLayout
+from multipaxos.recipes.leasing.leases import HeldLease
+from multipaxos.recipes.queueing.layout import Place, QueueLayout
+from multipaxos.recipes.queueing.records import Entry, Record
+
+
+@dataclass(eq=False, slots=True)
+class Claim:
+    """The items that were taken with one write."""
+
+    name: str
+    lease: HeldLease
+    entries: dict[str, Entry]
+    """The items that it still has, as far as its holder knows, by number. None is ever added."""
 
 
 class Ending(NamedTuple):
-    """The end of the job for *stored_record*. *commands* keep the item, unless it is done."""
+    """The item of *entry* leaves *claim*. It is done, unless it is *kept* with a record."""
 
     claim: Claim
-    stored_record: str
+    entry: Entry
+    kept: tuple[Record, Place] | None = None
     commands: Sequence[Command] = ()
+    """What a subclass of the queue adds to the write."""
+
+
+def put_back(claim: Claim, entry: Entry, record: Record | None, layout: QueueLayout) -> Ending:
+    """Return the ending that gives an item its old place, unless it has no *record* any more."""
+    if record is None:
+        return Ending(claim, entry)
+    return Ending(claim, entry, (record, Place(layout.waiting, entry.score)))
 
 
 class Settlement:
-    """The *conditions* and *commands* that remove the items of *endings* from their claims."""
+    """The *conditions* and *commands* of the write that records *endings*."""
 
-    def __init__(self, endings: Sequence[Ending], layout: QueueLayout, leases: LeaseSet) -> None:
-        self.gone: list[Ending] = []
-        """The endings whose items have left their claims already."""
-        self.endings_by_claim: dict[Claim, list[Ending]] = defaultdict(list)
-        for ending in endings:
-            if ending.stored_record in ending.claim.stored_records:
-                self.endings_by_claim[ending.claim].append(ending)
-            else:
-                self.gone.append(ending)
+    def __init__(self, endings: Sequence[Ending], layout: QueueLayout, unique_id: str) -> None:
         self.conditions: list[Command] = []
         self.commands: list[Command] = []
-        additions: list[Command] = []
-        for claim, own_endings in self.endings_by_claim.items():
-            name = claim.name.serialized
-            key = layout.claimed(name)
-            self.conditions.append(expect_result(("LLEN", key), len(claim.stored_records)))
-            if len(own_endings) == len(claim.stored_records):
-                leases.forget(claim.lease)  # A renewal would take the deleted lease for lost.
-                self.commands += layout.end_claim(name)
-            else:
-                self.commands += [("LREM", key, "1", each.stored_record) for each in own_endings]
-            additions += [command for each in own_endings for command in each.commands]
-        if additions:
-            self.commands += [*additions, layout.wake_workers(leases.runner.new_id())]
+        self.ended_claims: list[Claim] = []
+        self._layout = layout
+        self._endings = [
+            each for each in endings if not each.kept or each.entry.number in each.claim.entries
+        ]
+        endings_by_claim: dict[Claim, list[Ending]] = defaultdict(list)
+        for ending in self._endings:
+            endings_by_claim[ending.claim].append(ending)
+        for claim, own_endings in endings_by_claim.items():
+            self._leave(claim, own_endings)
+        if done := [each.entry for each in self._endings if not each.kept]:
+            self.commands += layout.remove([(entry.number, entry.record) for entry in done])
+        kept = [(each.entry.number, *each.kept) for each in self._endings if each.kept]
+        if kept:
+            record_keys = [layout.record(number) for number, _, _ in kept]
+            self.conditions.append(expect_result(("EXISTS", *record_keys), len(kept)))
+            self.commands += layout.keep(kept)
+        added_commands = [command for each in self._endings for command in each.commands]
+        if kept or added_commands:
+            news = layout.news_of(place for _, _, place in kept)
+            self.commands += [*added_commands, layout.announce(news, unique_id)]
+
+    def _leave(self, claim: Claim, endings: Sequence[Ending]) -> None:
+        key = self._layout.claimed(claim.name)
+        if kept := [each.entry for each in endings if each.kept]:
+            scores_read = ("ZMSCORE", key, *(entry.number for entry in kept))
+            self.conditions.append(expect_result(scores_read, tuple(each.score for each in kept)))
+        numbers = [each.entry.number for each in endings]
+        if claim.entries.keys() <= set(numbers):
+            self.ended_claims.append(claim)
+            self.commands += self._layout.end_claim(claim.name)
+        else:
+            self.commands.append(("ZREM", key, *numbers))
 
     def confirm(self) -> None:
-        """Note that the commands have been applied."""
-        for claim, endings in self.endings_by_claim.items():
-            for ending in endings:
-                claim.stored_records.remove(ending.stored_record)
+        """Note that the write has been applied."""
+        for ending in self._endings:
+            ending.claim.entries.pop(ending.entry.number, None)
 
 
-async def settle(
-    endings: Sequence[Ending], layout: QueueLayout, leases: LeaseSet, call: RecipeCall
+async def drop_overtaken(
+    endings: Sequence[Ending], layout: QueueLayout, call: RecipeCall
 ) -> list[Ending]:
-    """Record *endings* with a write of their own; return those whose items had gone."""
-    while (settlement := Settlement(endings, layout, leases)).commands:
-        reply = await call.transact({}, *settlement.commands, conditions=settlement.conditions)
-        if reply.result is not None:
-            settlement.confirm()
-            break
-        for claim in settlement.endings_by_claim:
-            key = layout.claimed(claim.name.serialized)
-            _, stored_records = await call.execute("LRANGE", key, "0", "-1")
-            claim.stored_records = [*stored_records]
-    return settlement.gone
+    """After a condition has failed, learn which items have left their claims, or are done."""
+    for claim in dict.fromkeys(each.claim for each in endings):
+        _, numbers = await call.execute("ZRANGE", layout.claimed(claim.name), "0", "-1")
+        claim.entries = {number: claim.entries[number] for number in numbers}
+    _, exist = await call.read_all(*(("EXISTS", layout.record(e.entry.number)) for e in endings))
+    return [
+        ending if exists or not ending.kept else Ending(ending.claim, ending.entry)
+        for ending, exists in zip(endings, exist, strict=True)
+    ]

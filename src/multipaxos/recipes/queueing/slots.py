@@ -5,11 +5,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import TypeAlias
 
 from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner
-
-Work: TypeAlias = Callable[[], Awaitable[None]]
 
 
 class Condition:
@@ -20,36 +17,42 @@ class Condition:
         self._event = runner.new_event()
 
     def notify(self) -> None:
-        """Let the waiter test its predicate again."""
+        """End the wait that is in progress, or else the next one."""
         self._event.set()
 
-    async def wait_until(self, predicate: Callable[[], object]) -> None:
-        """Return once *predicate* is true."""
-        while not predicate():
-            self._event = self._runner.new_event()
-            if not predicate():  # A change just before the new event was not notified to it.
-                await self._runner.wait_for(self._event, inf)
+    async def wait(self, seconds: float) -> None:
+        """Wait for a notification, but at most *seconds*. Then look at what may have changed."""
+        if not self._event.is_set():
+            await self._runner.wait_for(self._event, seconds)
+        self._event = self._runner.new_event()
 
 
 @dataclass(eq=False, slots=True)
-class _Slot:
+class Slot:
+    """One thread or task."""
+
     has_news: Condition
-    work: Work | None
-    has_begun: bool = False
+    has_work: bool = False
 
 
 class SlotPool:
-    """Runs each piece of work in a slot of its own, and then calls *on_free*."""
+    """Lets slots do *work*. Each calls *on_free* when its work has returned."""
 
     def __init__(
-        self, runner: RecipeRunner, callers: set[object], on_free: Callable[[], None]
+        self,
+        runner: RecipeRunner,
+        callers: set[object],
+        *,
+        work: Callable[[Slot], Awaitable[None]],
+        on_free: Callable[[], None],
     ) -> None:
         """Start nothing yet. The threads or tasks of the slots will be added to *callers*."""
         self._runner = runner
         self._callers = callers
+        self._work = work
         self._on_free = on_free
-        self._busy: set[_Slot] = set()
-        self._idle: list[_Slot] = []
+        self._busy: set[Slot] = set()
+        self._idle: list[Slot] = []
         self._is_closed = False
         self._pid = os.getpid()
 
@@ -60,25 +63,23 @@ class SlotPool:
 
     @property
     def busy_count(self) -> int:
-        """The number of slots whose work has not ended."""
+        """The number of slots that work, and are not left behind."""
         return len(self._busy)
 
-    def start(self, work: Work) -> None:
-        """Let an idle slot or a new one do *work*. Raises RuntimeError if no thread can start."""
-        is_new = not self._idle
-        slot = _Slot(Condition(self._runner), None) if is_new else self._idle.pop()
-        if is_new:
+    def start(self) -> None:
+        """Let an idle slot or a new one work. Raises RuntimeError if no thread can start."""
+        if self._idle:
+            slot = self._idle.pop()
+        else:
+            slot = Slot(Condition(self._runner))
             self._runner.new_job(partial(self._serve, slot)).start()
         self._busy.add(slot)
-        slot.has_begun = False
-        slot.work = work
+        slot.has_work = True
         slot.has_news.notify()
 
-    def withdraw_unstarted(self) -> list[Work]:
-        """After all tasks were cancelled, return the work that their slots will never begin."""
-        unstarted = [slot for slot in self._busy if not slot.has_begun]
-        self._busy.difference_update(unstarted)
-        return [slot.work for slot in unstarted if slot.work]
+    def leave_behind(self, slot: Slot) -> None:
+        """Stop counting *slot* as busy, although its work goes on."""
+        self._busy.discard(slot)
 
     def close(self) -> None:
         """Let each slot end once it is idle."""
@@ -86,18 +87,17 @@ class SlotPool:
         for slot in [*self._idle]:
             slot.has_news.notify()
 
-    async def _serve(self, slot: _Slot, _: RecipeCall) -> None:
+    async def _serve(self, slot: Slot, _: RecipeCall) -> None:
         self._callers.add(self._runner.current_caller())
-        while not self.is_forked:
-            await slot.has_news.wait_until(lambda: slot.work or self._is_closed)
-            if slot.work is None:
-                return
-            slot.has_begun = True
+        while not self.is_forked and (slot.has_work or not self._is_closed):
+            if not slot.has_work:
+                await slot.has_news.wait(inf)
+                continue
             try:
-                await slot.work()
-                slot.work = None
+                await self._work(slot)
+                slot.has_work = False
             finally:
                 self._busy.discard(slot)
-                if slot.work is None:  # Otherwise this task is being cancelled.
+                if not slot.has_work:  # Otherwise this task is being cancelled.
                     self._idle.append(slot)
                 self._on_free()

@@ -1,59 +1,36 @@
 """
-The worker of ``Queue.start``. It claims items, and runs their jobs in a pool of threads or tasks.
+The loop of ``Queue.start``. It claims items for the executor, and has their endings recorded.
 
-Each thread or task is a *slot*. While items are waiting, a single write records all jobs that have
-ended, and claims an item for each free slot. So the jobs of a busy worker share their writes.
+While items are waiting, a single write records the jobs that have ended, and claims the next items.
+A worker whose jobs are short claims more items than it can start at once. If a job then turns out
+to be long, the items that have not started go back.
 """
 
-from collections import Counter
-from dataclasses import dataclass, replace
-from functools import partial
+from dataclasses import dataclass
 from math import inf
-from typing import Protocol
 
 from typing_extensions import override
 
+from multipaxos.client.watching import Change
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.base.worker import ERROR_BACKOFF_SECONDS, Worker
-from multipaxos.recipes.execution.callbacks import log_callback_errors, summarize_error
 from multipaxos.recipes.execution.calls import RecipeCall, is_outage, log, none_if_refused
-from multipaxos.recipes.hosting.jobs import is_caused_by_exit
-from multipaxos.recipes.leasing.leases import LeaseSet, OnLost
-from multipaxos.recipes.leasing.wait_queue import LOST_RACE, Blocked
-from multipaxos.recipes.queueing.claiming import Claim, Claimer
-from multipaxos.recipes.queueing.item import Item
-from multipaxos.recipes.queueing.layout import QueueLayout, Record, parse_record
-from multipaxos.recipes.queueing.settling import Ending, Settlement, settle
-from multipaxos.recipes.queueing.slots import Condition, SlotPool
+from multipaxos.recipes.queueing.claiming import SURVEY_INTERVAL_SECONDS, SUSPECT_DEATHS, Claimer
+from multipaxos.recipes.queueing.executor import DEATHS_MAX, JobExecutor
+from multipaxos.recipes.queueing.lookout import Lookout
+from multipaxos.recipes.queueing.outcomes import WorkerDiedError  # noqa: F401 - see that class
+from multipaxos.recipes.queueing.recording import Recorder
+from multipaxos.recipes.queueing.running import Run, WorkerQueue
+from multipaxos.recipes.queueing.settling import Claim, Ending
+from multipaxos.recipes.queueing.slots import Condition
 
-DEATHS_MAX = 5
-"""An item has failed once its worker has died this often."""
-ENDINGS_PER_WRITE_MAX = 256
-
-
-class WorkerDiedError(MultipaxosError):
-    """Stands for the error of an item whose workers have died too often."""
-
-
-class WorkerQueue(Protocol):
-    """What a worker needs of its queue."""
-
-    layout: QueueLayout
-    leases: LeaseSet
-    on_lost: OnLost
-
-    def make_item(self, record: Record, claim: Claim) -> Item:
-        """Return the item for *record*."""
-
-    def retry_seconds_after(self, item: Item, error: BaseException) -> float | None:
-        """Return the pause before the next attempt at *item*; None if the item has failed."""
-
-    def report_failure(self, item: Item, error: BaseException) -> None:
-        """Report that *item* is about to be kept as failed."""
-
-    def closing_commands(self, item: Item) -> tuple[Command, ...]:
-        """Return further commands for the write that records the end of the job for *item*."""
+RECORD_DELAY_SECONDS = 0.02
+"""How long an ending waits for the write of a claim, before it gets a write of its own."""
+LONG_SECONDS = 0.1
+"""A job is long after this time. The items that were claimed ahead wait no longer."""
+LEFT_BEHIND_MAX = 32
+"""With this many jobs that still run after their time limits, a worker claims nothing."""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -68,210 +45,223 @@ class QueueWorker(Worker):
         super().__post_init__()
         queue = self.queue
         self._layout = queue.layout
+        self._has_news = Condition(self.runner)
         self._claimer = Claimer(queue.layout, queue.leases, auto_renews=True, on_lost=queue.on_lost)
-        self._slots = SlotPool(self.runner, self.threads_or_tasks, self._note_free_slot)
-        self._slot_is_free = Condition(self.runner)
-        self._endings: list[Ending] = []
-        """The ends of the jobs that are not recorded yet."""
-        self._open_jobs: Counter[Claim] = Counter()
-        """How many jobs of each claim are running, or among those endings."""
+        self._recorder = Recorder(queue.layout, queue.leases, self._claimer.own_claims)
+        self._lookout = Lookout(queue.layout, self.runner, self._note_wake)
+        self._executor = JobExecutor(
+            self,
+            queue,
+            self.concurrency,
+            on_ending=self._recorder.add,
+            on_free=self._has_news.notify,
+        )
+        self._claimed_at = -inf
+        self._last_free_at = inf
+        """When the worker last had room for an item."""
+        self._suspect: Run | None = None
+        """A run that waits until nothing else runs."""
+        self._runs_suspect = False
+        self._is_clogged = False
 
     @property
     @override
     def is_busy(self) -> bool:
-        return bool(self._open_jobs)
+        return self._recorder.has_claims
+
+    @property
+    @override
+    def awaits_job(self) -> bool:
+        return any(run.job and run.job.is_async for run in self._executor.running)
+
+    @override
+    def request_stop(self) -> None:
+        super().request_stop()
+        self._has_news.notify()
+
+    def _note_wake(self, change: Change) -> None:
+        self._claimer.note_wake(change)
+        self._has_news.notify()
 
     # -- the loop ----------------------------------------------------------------------------------
 
     async def work_or_wait(self) -> None:
-        """Once a slot is free, record what has ended. Then start jobs, or wait for a change."""
-        await self._slot_is_free.wait_until(self._count_free_slots)
-        if self.should_stop:
-            return
+        """Do what is due, and then wait until something else may be."""
+        executor = self._executor
+        executor.end_overdue()
+        executor.start_slots()
+        if self.runner.now() >= self._claimed_at + LONG_SECONDS:
+            executor.put_back_unstarted(spares_next=True)
         with self._new_call() as call:
-            if self._claimer.knows_waiting_items:
-                result = await self._record_and_claim(call)
-            else:
-                await self._record_endings(call)
-                result = await self._claimer.try_to_claim(self._count_free_slots(), call)
-        if isinstance(result, Claim):
-            self._start_jobs(result)
+            if count := self._count_wanted():
+                self._last_free_at = self.runner.now()
+                await self._look_and_claim(count, call)
+            elif self.runner.now() >= self._last_free_at + SURVEY_INTERVAL_SECONDS:
+                await self._lookout.leave()
+            if self.runner.now() >= self._recorder.oldest_ending_at + RECORD_DELAY_SECONDS:
+                await self._record(call)
+            await self._start_suspect(call)
+            await self._announce_long_runs(call)
+        await self._has_news.wait(self._seconds_to_rest())
+
+    def _seconds_to_rest(self) -> float:
+        executor = self._executor
+        now = self.runner.now()
+        record_at = self._recorder.oldest_ending_at + RECORD_DELAY_SECONDS
+        times = [now + SURVEY_INTERVAL_SECONDS, executor.next_deadline]
+        if executor.unstarted or not all(run.is_announced for run in [*executor.running]):
+            long_at = self._claimed_at + LONG_SECONDS
+            times.append(long_at if long_at > now else now + LONG_SECONDS)
+        if not executor.unstarted:
+            times.append(record_at)
+        if self._count_wanted():
+            if self._claimer.expects_items:
+                return 0
+            is_watching = self._lookout.is_watching
+            times.append(now + self._claimer.seconds_until_survey(is_watching=is_watching))
+        return max(0, min(times) - now)
+
+    def _count_wanted(self) -> int:
+        """Return how many items to claim now."""
+        executor = self._executor
+        was_clogged = self._is_clogged
+        self._is_clogged = executor.count_left_behind() >= LEFT_BEHIND_MAX
+        if self._is_clogged and not was_clogged:
+            log.error(
+                "%s takes no items here, because %d jobs still run after their time limits. "
+                "Restart this process, and give their blocking calls timeouts",
+                self.recipe.description,
+                LEFT_BEHIND_MAX,
+            )
+        self._runs_suspect &= executor.free_count < self.concurrency
+        if self._is_clogged or self._suspect or self._runs_suspect or not executor.free_count:
+            return 0
+        return max(executor.free_count, executor.count_ahead())
+
+    async def _look_and_claim(self, count: int, call: RecipeCall) -> None:
+        claimer = self._claimer
+        now_ms = claimer.now_ms()
+        seats = None
+        if claimer.needs_survey:
+            await self._record(call)  # First, because a full store may refuse the survey's writes.
+            seats = await claimer.survey(now_ms, call)
+        surveyed_link = claimer.link
+        if claimer.expects_items and not (claimer.is_behind or self.should_stop):
+            await self._record_and_claim(count, now_ms, call)
+        if seats is not None and not self.should_stop:
+            await self._lookout.keep_or_take_seat(seats, surveyed_link, call)
+            self.errors.forget()
+
+    async def _record_and_claim(self, count: int, now_ms: int, call: RecipeCall) -> None:
+        """Try to do both with one write. If that fails, record the endings alone."""
+        endings = self._recorder.next_endings()
+        settlement = self._recorder.settlement_of(endings)
+        claiming = self._claimer.claim(count, now_ms, call, settlement)
+        claim = await (none_if_refused(claiming) if endings else claiming)
+        if claim is not None:
+            settlement.confirm()
+            self._recorder.conclude(endings)
+            self._executor.add(self._open(claim))
         else:
-            await self._wait_while_blocked(result)
-        self.errors.forget()
+            await self._record(call)
 
-    async def run_next_job(self) -> bool:
-        """Without the loop, run the job for one due item; return False if there is none."""
-        with self._new_call() as call:
-            result = await self._claimer.try_to_claim(1, call)
-        if not isinstance(result, Claim):
-            # Without values to watch, the queue has just changed, and is worth another look.
-            return result.has_lost_race and await self.run_next_job()
-        self._open_jobs[result] = 1
-        await self._run_in_slot(result, result.stored_records[0])
-        with self._new_call() as call:
-            await self._record_endings(call)
-        return True
+    async def _record(self, call: RecipeCall) -> None:
+        if endings := self._recorder.next_endings():
+            await self._recorder.record(endings, call)
+            if not self._lookout.is_watching:
+                self._claimer.forget()  # It has not seen what was put while its jobs ran.
 
-    async def put_back_unstarted(self) -> None:
-        """Put back the items whose slots were cancelled before they could begin."""
-        for work in self._slots.withdraw_unstarted():
-            await work()
+    def _open(self, claim: Claim) -> list[Run]:
+        """Return the runs of *claim* that may start now. None after a suspect does."""
+        self._recorder.add_claim(claim)
+        self._claimed_at = self.runner.now()
+        runs = []
+        for entry in claim.entries.values():
+            if entry.record is None:
+                self._recorder.add(Ending(claim, entry))
+                continue
+            run = Run(claim, entry, entry.record)
+            if self._suspect:
+                self._executor.put_back(run)
+            elif SUSPECT_DEATHS <= run.record.deaths < DEATHS_MAX:
+                self._suspect = run
+                message = "%s will run alone, because its workers have died. Other items wait"
+                log.warning(message, run.describe(self._layout.key))
+            else:
+                runs.append(run)
+        return runs
 
-    async def wind_down(self) -> None:
-        """Wait for the running jobs and record them. After the last, wait a lease for an outage."""
-        give_up_at = inf
-        while self._slots.busy_count or self._endings:
-            await self._slot_is_free.wait_until(lambda: self._endings or not self._slots.busy_count)
-            if not self._slots.busy_count:
-                give_up_at = min(give_up_at, self.runner.now() + self.queue.leases.lease_seconds)
-            with self._new_call() as call:
-                try:
-                    await self._record_endings(call)
-                except MultipaxosError as error:
-                    if is_outage(error) and self.runner.now() < give_up_at:
-                        await call.sleep(ERROR_BACKOFF_SECONDS)
-                    else:
-                        endings = [*self._endings]
-                        self._conclude(endings, unrecorded=endings)
-        self._slots.close()
+    async def _start_suspect(self, call: RecipeCall) -> None:
+        """Once nothing else runs, count the suspect's next death in advance, and start it."""
+        run = self._suspect
+        if run is None or self._executor.free_count < self.concurrency:
+            return
+        lease = run.claim.lease
+        record = run.record._replace(deaths=run.record.deaths + 1)
+        write = ("SET", self._layout.record(run.entry.number), record.serialized, "XX")
+        await none_if_refused(call.transact({lease.key: lease.value}, write))
+        self._suspect = None
+        self._runs_suspect = True
+        self._executor.add([run])
 
-    async def _wait_while_blocked(self, blocked: Blocked) -> None:
-        with self._new_call() as call:
-            self.call = call  # The end of a job cancels it, and so does ``stop``.
-            if not (self._endings or self.should_stop):
-                await self._claimer.wait(blocked, call)
-        self.call = None
-
-    def _note_free_slot(self) -> None:
-        self._slot_is_free.notify()
-        if (call := self.call) is not None and not self._slots.is_forked:
-            call.cancel()
-
-    def _count_free_slots(self) -> int:
-        return self.concurrency - self._slots.busy_count
+    async def _announce_long_runs(self, call: RecipeCall) -> None:
+        started_by = self.runner.now() - LONG_SECONDS / 2
+        commands: list[Command] = []
+        for run in [*self._executor.running]:
+            if run.item and run.job and not run.is_announced and run.started_at <= started_by:
+                run.is_announced = True
+                commands += self.queue.running_commands(run.item)
+        if commands:
+            await none_if_refused(call.transact({}, *commands))
 
     def _new_call(self) -> RecipeCall:
         return RecipeCall(self.runner, self.runner.call_limiter)
 
-    # -- running a job -----------------------------------------------------------------------------
+    # -- without the loop --------------------------------------------------------------------------
 
-    def _start_jobs(self, claim: Claim) -> None:
-        self._claimer.own_claims.add(claim.name)
-        self._open_jobs[claim] = len(claim.stored_records)
-        failure = None
-        for stored in claim.stored_records:
-            try:
-                self._slots.start(partial(self._run_in_slot, claim, stored))
-            except RuntimeError as error:
-                self._endings.append(Ending(claim, stored, self._put_back(stored)))
-                failure = error
-        if failure is not None:
-            raise MultipaxosError(f"a job's thread did not start: {failure}")
+    async def run_next_job(self) -> bool:
+        """Run the job for one due item in this thread; return False if there is none."""
+        with self._new_call() as call:
+            claim = await self._claimer.survey_and_claim_one(call)
+        if claim is None:
+            return False
+        self._recorder.add_claim(claim)
+        (entry,) = claim.entries.values()
+        assert entry.record is not None, "a claim of one has an item"
+        await self._executor.run_here(Run(claim, entry, entry.record))
+        with self._new_call() as call:
+            await self._record(call)
+        return True
 
-    async def _run_in_slot(self, claim: Claim, stored_record: str) -> None:
-        commands = self._put_back(stored_record)
-        try:
-            if not self.should_stop:
-                commands = await self._run_job(claim, stored_record)
-        finally:
-            self._endings.append(Ending(claim, stored_record, commands))
+    async def wind_down(self, *, has_loop_ended: bool) -> None:
+        """Wait for the running jobs and record them. After the last, wait a lease for an outage."""
+        executor = self._executor
+        executor.put_back_unstarted()
+        if self._suspect:
+            executor.put_back(self._suspect)
+            self._suspect = None
+        if has_loop_ended and not self.is_awaited:
+            for run in executor.leave_threads_behind():
+                self._recorder.close(run.claim)
+        await self._lookout.leave()
+        give_up_at = inf
+        while self._recorder.has_claims:
+            executor.end_overdue()
+            if not executor.running:
+                give_up_at = min(give_up_at, self.runner.now() + self.queue.leases.lease_seconds)
+            await self._record_or_wait(give_up_at)
+        executor.close()
 
-    async def _run_job(self, claim: Claim, stored_record: str) -> tuple[Command, ...]:
-        """Run the job for an item, and return the commands that keep the item, if any."""
-        record = parse_record(stored_record)
-        record = record._replace(deaths=record.deaths + claim.name.deaths)
-        item = replace(self.queue.make_item(record, claim), _is_for_job=True)
-        commands = await self._attempt(item, record, stored_record)
-        return *commands, *self.queue.closing_commands(item)
-
-    async def _attempt(self, item: Item, record: Record, stored_record: str) -> tuple[Command, ...]:
-        if record.deaths >= DEATHS_MAX:
-            problem = f"{record.deaths} workers have died, or have stalled for a lease"
-            return self._fail(item, record, WorkerDiedError(problem))
-        try:
-            item.value  # noqa: B018 - it raises if the item does not fit the type
-            await self.call_job(item)
-        except self.job_errors as error:
-            if self._slots.is_forked:
-                raise
-            if is_caused_by_exit(error):
-                return self._put_back(stored_record)
-            return self._retry_or_fail(item, record._replace(failures=item.attempt), error)
-        return ()
-
-    def _put_back(self, stored_record: str) -> tuple[Command, ...]:
-        return (("LPUSH", self._layout.waiting, stored_record),)
-
-    def _retry_or_fail(
-        self, item: Item, record: Record, error: BaseException
-    ) -> tuple[Command, ...]:
-        seconds = self.queue.retry_seconds_after(item, error)
-        if seconds is None:
-            return self._fail(item, record, error)
-        log.warning(
-            "attempt %d at item %d of the queue %r has raised; the next follows in %g seconds",
-            item.attempt,
-            item.number,
-            self._layout.key,
-            seconds,
-            exc_info=error,
-        )
-        due_ms = int(1000 * (self.runner.time_of_day() + seconds))
-        return self._layout.delay(record._replace(due_ms=due_ms))
-
-    def _fail(self, item: Item, record: Record, error: BaseException) -> tuple[Command, ...]:
-        log.error(
-            "item %d of the queue %r has failed, and is kept: see 'multipaxos queues'",
-            item.number,
-            self._layout.key,
-            exc_info=error,
-        )
-        with log_callback_errors():
-            self.queue.report_failure(item, error)
-        now_ms = int(1000 * self.runner.time_of_day())
-        return self._layout.keep_as_failed(record, summarize_error(error), now_ms)
-
-    # -- recording ---------------------------------------------------------------------------------
-
-    async def _record_and_claim(self, call: RecipeCall) -> Claim | Blocked:
-        """Try to do both with one write. If that fails, the next round does them one by one."""
-        count = self._count_free_slots()  # First, so that all freed slots have their endings below.
-        endings = self._endings[:ENDINGS_PER_WRITE_MAX]
-        settlement = Settlement(endings, self._layout, self.queue.leases)
-        claiming = self._claimer.claim_waiting_items(
-            count, call, conditions=settlement.conditions, commands=settlement.commands
-        )
-        result = await none_if_refused(claiming)
-        if isinstance(result, Claim):
-            settlement.confirm()
-            self._conclude(endings, unrecorded=settlement.gone)
-        return result or LOST_RACE
-
-    async def _record_endings(self, call: RecipeCall) -> None:
-        settle_all = partial(settle, layout=self._layout, leases=self.queue.leases, call=call)
-        endings = self._endings[:ENDINGS_PER_WRITE_MAX]
-        unrecorded = await none_if_refused(settle_all(endings))
-        if unrecorded is not None:
-            self._conclude(endings, unrecorded=unrecorded)
+    async def _record_or_wait(self, give_up_at: float) -> None:
+        if not self._recorder.next_endings():
+            seconds = min(self._executor.next_deadline - self.runner.now(), LONG_SECONDS)
+            await self._has_news.wait(max(0, seconds))
             return
-        # A store that is full beyond its reserve still takes the writes that only delete.
-        for ending in endings:
-            unrecorded = await none_if_refused(settle_all([ending]))
-            self._conclude([ending], unrecorded=[ending] if unrecorded is None else unrecorded)
-
-    def _conclude(self, first_endings: list[Ending], *, unrecorded: list[Ending]) -> None:
-        """Forget the *first_endings*, and the claims that have no other jobs."""
-        del self._endings[: len(first_endings)]
-        for claim, _, _ in first_endings:
-            self._open_jobs[claim] -= 1
-            if not self._open_jobs[claim]:
-                del self._open_jobs[claim]
-                self.queue.leases.forget(claim.lease)
-                self._claimer.own_claims.discard(claim.name)
-        for ending in unrecorded:
-            log.warning(
-                "the job for item %d of the queue %r has ended, but may be repeated",
-                parse_record(ending.stored_record).number,
-                self._layout.key,
-            )
+        with self._new_call() as call:
+            try:
+                await self._record(call)
+            except MultipaxosError as error:
+                if is_outage(error) and self.runner.now() < give_up_at:
+                    await call.sleep(ERROR_BACKOFF_SECONDS)
+                else:
+                    self._recorder.give_up(self._recorder.next_endings())

@@ -13,7 +13,6 @@ from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes import checker
 from multipaxos.instruments.simulation.recipes.transfers import SimulatedRunner
 from multipaxos.machines.state_machine import Command
-from multipaxos.objects.atomic.attempt import is_in_atomic_function
 from multipaxos.objects.atomic.call import AtomicCall
 from multipaxos.objects.atomic.runner import CommitBatch
 from multipaxos.objects.listings import Send
@@ -34,6 +33,8 @@ from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet
 from multipaxos.recipes.leasing.session_leases import SessionLeaseSet
 from multipaxos.recipes.leasing.wait_queue import Blocked, QueuedWaiter
 from multipaxos.recipes.locking.lock_handoff import HandoffWaiter
+from multipaxos.recipes.queueing.putting import NewItem
+from multipaxos.recipes.queueing.running import Job
 
 
 class WaiterShortensLease(AsyncLock):
@@ -289,30 +290,28 @@ class PutOutsideCommit(AsyncQueue):
     """Bug: in an atomic function, ``put`` sends its item at once, and not with the commit."""
 
     @override
-    def put(self, text: Any, *, delay_seconds: Any = 0) -> Any:
-        if not is_in_atomic_function():
-            return super().put(text, delay_seconds=delay_seconds)
-        number, addition = self._new_item(text, delay_seconds)
+    def _add_in_attempt(self, items: Sequence[NewItem]) -> list[int]:
+        if items[0].addition.unique_item is not None:
+            return super()._add_in_attempt(items)
 
         async def send(_: RecipeCall) -> None:
             with suppress(ClientError):
-                await self._send_put(number, addition)
+                await self._send(items)
 
         self.runner.new_job(send).start()
-        return number
+        return [item.number for item in items]
 
 
 class FinishedAtStart(AsyncQueue):
     """Bug: a worker removes an item before its job has ended, so a death loses the item."""
 
     @override
-    def start(self, job: Callable[[Item], Any], concurrency: int = 1) -> None:
+    def plain_job(self, function: Callable[[Item], Any]) -> Job:
         async def remove_and_run(item: Item) -> None:
-            claim = self.layout.claim_of_lease(item.hold.key)
-            await self.store.execute("DEL", self.layout.claimed(claim))
-            await job(item)
+            await self.store.execute("DEL", self.layout.record(item.number))
+            await function(item)
 
-        super().start(remove_and_run, concurrency)
+        return super().plain_job(remove_and_run)
 
 
 @dataclass(frozen=True)

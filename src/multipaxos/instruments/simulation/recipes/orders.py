@@ -13,7 +13,8 @@ from multipaxos.instruments.simulation.recipes.programs import ClientProgram
 from multipaxos.instruments.simulation.recipes.transfers import SimulatedStore
 from multipaxos.objects.replicated_dict import ReplicatedDict
 from multipaxos.recipes import Item
-from multipaxos.recipes.queueing.layout import QueueLayout, parse_record
+from multipaxos.recipes.queueing.layout import QueueLayout
+from multipaxos.recipes.queueing.records import Record
 
 QUEUE = QueueLayout("queue")
 ORDERS_PREFIX = "orders/"
@@ -58,8 +59,8 @@ class ItemHistory:
         expected |= {text for text in self.ordered_at if ORDERS_PREFIX + text in feed.state}
         expected -= self.processed_by.keys()
         for key, value in feed.string_values.items() if expected else ():
-            if key.startswith(QUEUE.failed_item("")):
-                expected.discard(parse_record(str(value).partition("\n")[2]).text)
+            if key.startswith(QUEUE.record("")) and (record := Record.parse(str(value))).traceback:
+                expected.discard(str(record.text))
         return sorted(expected)
 
 

@@ -115,6 +115,7 @@ class ClientProgram(AsyncRunner):
     """
 
     is_real = False
+    interruptions = (TaskStopped,)
     _servers_clock = None
     _restarts_after_halt = False
     _make_pool = None
@@ -229,7 +230,9 @@ class ClientProgram(AsyncRunner):
         await self.wait(event.is_set, seconds)
 
     @override
-    async def run_in_thread(self, work: Callable[[], object], meanwhile: JobFunction) -> object:
+    async def run_in_thread(
+        self, work: Callable[[], object], meanwhile: JobFunction, leave_event: Any = None
+    ) -> object:
         return work()  # Virtual time has no threads.
 
     @override

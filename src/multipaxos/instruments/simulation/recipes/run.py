@@ -271,6 +271,7 @@ class RecipeRun(RandomRun):
             BANK_PREFIX,
             ORDERS_PREFIX,
             QUEUE.failed,
+            QUEUE.record(""),
             FILLER_KEY,
             CONFIG_PREFIX,
             RACING_CONFIG_PREFIX,
