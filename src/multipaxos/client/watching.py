@@ -39,7 +39,7 @@ from multipaxos.client.wire import (
     strings_to_bytes,
 )
 from multipaxos.configuration.limits import END_OF_LINK
-from multipaxos.machines.keyspace.recipe_formats import WAKEUP_INFIX
+from multipaxos.machines.keyspace.recipe_formats import QUEUE_WAKE_SUFFIX, WAKEUP_INFIX
 from multipaxos.machines.state_machine import Failure
 
 SUBSCRIBE_SECONDS_MAX = 2.0
@@ -218,7 +218,7 @@ class FailoverWatcher:
         self._probe_session = probe_session
         self._target = target
         session.uses_bytes = target.wants_bytes
-        self._candidate = self._master_for_lock_watch() or session.servers.in_preferred_order()[0]
+        self._candidate = self._master_for_urgent_watch() or session.servers.in_preferred_order()[0]
         """The server to try next as a source."""
         self._last_probed = self._candidate
         """The server that was last asked whether it is ahead of the source."""
@@ -265,15 +265,16 @@ class FailoverWatcher:
                 return change
         return None
 
-    def _master_for_lock_watch(self) -> Endpoint | None:
+    def _master_for_urgent_watch(self) -> Endpoint | None:
         """
-        Return the master's address, if this watch is on the key that wakes a lock's next waiter.
+        Return the master's address, if this watch wakes a lock's next waiter or a queue's worker.
 
         A follower learns of a write with the next write, or else after a delay. The next write of a
         busy lock comes from the waiter itself, so every lock handoff would take that delay.
         """
-        is_for_lock = WAKEUP_INFIX in (self._target.key or "")
-        return self._session.master if is_for_lock else None
+        key = self._target.key or ""
+        is_urgent = WAKEUP_INFIX in key or key.endswith(QUEUE_WAKE_SUFFIX)
+        return self._session.master if is_urgent else None
 
     def _has_time(self) -> bool:
         return self._session.clock() < self._call_deadline
@@ -357,7 +358,7 @@ class FailoverWatcher:
         if link > self._source_link:
             self._advanced_at = now
         self._source_link = link
-        master = self._master_for_lock_watch()
+        master = self._master_for_urgent_watch()
         if master not in (None, self.source):
             self._disconnect_source(master)
         elif link >= self._catch_up_link:

@@ -74,7 +74,7 @@ class Addition(NamedTuple):
     The *commands* with which a queue's ``put`` adds an item: MSET, ZADD, RPUSH and a last SET.
 
     A transaction does not undo its other commands if one fails. So a commit requires that the read
-    *type_check* has an empty result, which it has unless the collection's key has another type.
+    *type_check* has the result None, which it has unless the collection's key has another type.
     """
 
     commands: tuple[Command, ...]

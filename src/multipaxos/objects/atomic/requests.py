@@ -152,7 +152,7 @@ def commit_command(
         # Several calls write one key, and watchers must see each of its values.
         commands = mark_stepwise([*map(_write_command, writes)])
     type_checks = dict.fromkeys(addition.type_check for addition in additions)
-    conditions += [expect_result(type_check, ()) for type_check in type_checks]
+    conditions += [expect_result(type_check, None) for type_check in type_checks]
     conditions += starmap(expect_result, (queue_reads or {}).items())
     commands += merge_additions(additions)
     if reservations:

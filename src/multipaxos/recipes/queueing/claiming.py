@@ -61,9 +61,14 @@ class Claimer:
     # -- what is known -----------------------------------------------------------------------------
 
     @property
+    def has_seen_items(self) -> bool:
+        """Whether items were waiting at the last look."""
+        return self._waiting_count > 0
+
+    @property
     def expects_items(self) -> bool:
         """Whether a claim would probably get an item."""
-        return self._waiting_count > 0 or self._has_news(News.WAITING)
+        return self.has_seen_items or self._has_news(News.WAITING)
 
     @property
     def needs_survey(self) -> bool:

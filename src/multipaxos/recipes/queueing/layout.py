@@ -171,11 +171,14 @@ class QueueLayout:
             members.setdefault(place.key, []).extend((place.score, number))
         return [("ZADD", key, *pairs) for key, pairs in members.items()]
 
-    def remove(self, items: Sequence[tuple[str, Record | None]]) -> list[Command]:
+    def remove(
+        self, items: Sequence[tuple[str, Record | None]], *, may_wait: bool = True
+    ) -> list[Command]:
         """
         Return the commands that delete *items*, wherever they are. Repeating them is harmless.
 
-        A claim may still have their numbers. Its holder drops a number that has no record.
+        A worker drops a claimed number that has no record. So a number may stay in a claim, and
+        among the waiting items, whose search is spared unless the items *may_wait*.
         """
         numbers = [number for number, _ in items]
         keys = [*map(self.record, numbers)]
@@ -185,7 +188,8 @@ class QueueLayout:
                 keys.append(self.long_text(number))
             if record is not None and record.unique is not None:
                 commands.append(("LREM", self.unique(record.task, record.unique), "-1", number))
-        commands += [("ZREM", key, *numbers) for key in (self.waiting, self.delayed, self.failed)]
+        sorted_sets = [self.delayed, self.failed, *([self.waiting] if may_wait else [])]
+        commands += [("ZREM", key, *numbers) for key in sorted_sets]
         return [("DEL", *keys), *commands]
 
     def end_claim(self, claim: str) -> list[Command]:

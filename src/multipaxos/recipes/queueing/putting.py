@@ -123,7 +123,7 @@ class PutBatcher:
     async def _send(self, puts: list[_Put]) -> None:
         first = puts[0].additions[0]
         commands = merge_additions(each for put in puts for each in put.additions)
-        has_right_type = expect_result(first.type_check, ())
+        has_right_type = expect_result(first.type_check, None)
         error: MultipaxosError | None = None
         try:
             with RecipeCall(self._runner, self._runner.call_limiter) as call:

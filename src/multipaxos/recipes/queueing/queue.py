@@ -242,7 +242,7 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
         record = Record(text, task, int(options.priority), options.unique)
         place = layout.place_after(record.priority, now_ms=now_ms, delay_ms=delay_ms)
         commands = *layout.add(number, record, place), layout.announce_new(number, place)
-        type_check = ("ZRANGE", place.key, "1", "0")
+        type_check = ("ZSCORE", place.key, "")
         unique_item = (
             None if record.unique is None else (layout.unique(task, record.unique), number)
         )

@@ -63,7 +63,8 @@ class Settlement:
         for claim, own_endings in endings_by_claim.items():
             self._leave(claim, own_endings)
         if done := [each.entry for each in self._endings if not each.kept]:
-            self.commands += layout.remove([(entry.number, entry.record) for entry in done])
+            items = [(entry.number, entry.record) for entry in done]
+            self.commands += layout.remove(items, may_wait=False)
         kept = [(each.entry.number, *each.kept) for each in self._endings if each.kept]
         if kept:
             record_keys = [layout.record(number) for number, _, _ in kept]

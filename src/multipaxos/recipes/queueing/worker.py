@@ -27,6 +27,14 @@ from multipaxos.recipes.queueing.slots import Condition
 
 RECORD_DELAY_SECONDS = 0.02
 """How long an ending waits for the write of a claim, before it gets a write of its own."""
+PAUSE_SECONDS_PER_ITEM = 0.01
+"""
+After a claim has emptied the queue, new items may gather this long for each item that it had.
+
+So a steady stream shares its claims, and a lone item does not wait.
+"""
+PAUSE_SECONDS_MAX = 0.05
+"""A worker also pauses this long if another worker was quicker."""
 LONG_SECONDS = 0.1
 """A job is long after this time. The items that were claimed ahead wait no longer."""
 LEFT_BEHIND_MAX = 32
@@ -57,6 +65,7 @@ class QueueWorker(Worker):
             on_free=self._has_news.notify,
         )
         self._claimed_at = -inf
+        self._pause_ends_at = -inf
         self._last_free_at = inf
         """When the worker last had room for an item."""
         self._suspect: Run | None = None
@@ -98,7 +107,7 @@ class QueueWorker(Worker):
                 await self._look_and_claim(count, call)
             elif self.runner.now() >= self._last_free_at + SURVEY_INTERVAL_SECONDS:
                 await self._lookout.leave()
-            if self.runner.now() >= self._recorder.oldest_ending_at + RECORD_DELAY_SECONDS:
+            if self.runner.now() >= self._record_at:
                 await self._record(call)
             await self._start_suspect(call)
             await self._announce_long_runs(call)
@@ -107,19 +116,27 @@ class QueueWorker(Worker):
     def _seconds_to_rest(self) -> float:
         executor = self._executor
         now = self.runner.now()
-        record_at = self._recorder.oldest_ending_at + RECORD_DELAY_SECONDS
         times = [now + SURVEY_INTERVAL_SECONDS, executor.next_deadline]
         if executor.unstarted or not all(run.is_announced for run in [*executor.running]):
             long_at = self._claimed_at + LONG_SECONDS
             times.append(long_at if long_at > now else now + LONG_SECONDS)
         if not executor.unstarted:
-            times.append(record_at)
+            times.append(self._record_at)
         if self._count_wanted():
             if self._claimer.expects_items:
-                return 0
+                times.append(self._next_claim_at)
             is_watching = self._lookout.is_watching
             times.append(now + self._claimer.seconds_until_survey(is_watching=is_watching))
         return max(0, min(times) - now)
+
+    @property
+    def _next_claim_at(self) -> float:
+        return -inf if self._claimer.has_seen_items else self._pause_ends_at
+
+    @property
+    def _record_at(self) -> float:
+        """When the endings get a write of their own, unless a claim takes them along."""
+        return max(self._recorder.oldest_ending_at + RECORD_DELAY_SECONDS, self._pause_ends_at)
 
     def _count_wanted(self) -> int:
         """Return how many items to claim now."""
@@ -146,7 +163,8 @@ class QueueWorker(Worker):
             await self._record(call)  # First, because a full store may refuse the survey's writes.
             seats = await claimer.survey(now_ms, call)
         surveyed_link = claimer.link
-        if claimer.expects_items and not (claimer.is_behind or self.should_stop):
+        may_claim = self.runner.now() >= self._next_claim_at and not self.should_stop
+        if may_claim and claimer.expects_items and not claimer.is_behind:
             await self._record_and_claim(count, now_ms, call)
         if seats is not None and not self.should_stop:
             await self._lookout.keep_or_take_seat(seats, surveyed_link, call)
@@ -158,6 +176,8 @@ class QueueWorker(Worker):
         settlement = self._recorder.settlement_of(endings)
         claiming = self._claimer.claim(count, now_ms, call, settlement)
         claim = await (none_if_refused(claiming) if endings else claiming)
+        pause_seconds = PAUSE_SECONDS_PER_ITEM * len(claim.entries) if claim else inf
+        self._pause_ends_at = self.runner.now() + min(pause_seconds, PAUSE_SECONDS_MAX)
         if claim is not None:
             settlement.confirm()
             self._recorder.conclude(endings)

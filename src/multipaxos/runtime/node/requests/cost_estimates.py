@@ -9,6 +9,7 @@ servers' estimates need not agree.
 
 from collections import Counter
 from collections.abc import Callable, Iterable
+from itertools import filterfalse
 from math import inf
 from operator import itemgetter
 from typing import NamedTuple, cast
@@ -67,6 +68,8 @@ The commands that may take more processor time as the state grows.
 
 EXPECT, which states a condition for a transaction, is included because it may wrap such a command.
 """
+_SHORT_READS = frozenset({"EXISTS", "ZSCORE", "ZMSCORE"})
+"""Cheap reads with short results. An EXPECT that wraps one of them is cheap too."""
 _POSSIBLY_COSTLY = _CPU_HEAVY | _COLLECTION_COMMANDS
 _POSSIBLY_COSTLY_AT_FOLLOWER = _POSSIBLY_COSTLY | _STRING_READS
 
@@ -124,7 +127,8 @@ def estimate_cost(
         return CostEstimate(IN_FLIGHT_COST_MAX, is_complete=False)
     conditions, commands = split_request(request)
     estimate = NO_COST
-    if is_near_limit or not _CPU_HEAVY.isdisjoint(map(itemgetter(0), conditions + commands)):
+    parts = [*filterfalse(_expects_short_result, conditions), *commands]
+    if is_near_limit or not _CPU_HEAVY.isdisjoint(map(itemgetter(0), parts)):
         cost_max = min(IN_FLIGHT_COST_MAX, DRY_RUN_COST_MAX * len(conditions + commands))
         deadline = stopwatch() + DRY_RUN_SECONDS
         measure = prepare_dry_run(
@@ -144,6 +148,10 @@ def estimate_cost(
         characters += _fetched_characters(state, commands)
     cost = estimate.cost + SEND_COST_PER_CHARACTER * characters
     return estimate._replace(cost=cost) if characters else estimate
+
+
+def _expects_short_result(condition: Command) -> bool:
+    return condition[0] == EXPECT and not _SHORT_READS.isdisjoint(condition[2:3])
 
 
 def prepare_dry_run(
