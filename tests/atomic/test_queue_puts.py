@@ -62,12 +62,25 @@ def test_many_puts_take_a_few_commands_and_keep_their_order():
         numbers = await store.atomic(lambda: [queues[n % 2].put(n) for n in range(1000)])()
 
         (commit,) = store.commits
-        assert (commit.count("RPUSH"), commit.count("SET")) == (2, 2)
-        records = await store.call("LRANGE", "b/#waiting", 0, -1)
-        assert [int(record.split()[0]) for record in records] == numbers[1::2]
+        assert [*map(commit.count, ["MSET", "ZADD", "SET"])] == [1, 2, 2]
+        assert [*map(int, await store.call("ZRANGE", "b/#ready", 0, -1))] == numbers[1::2]
         assert all(number == float(number) for number in numbers)  # As JavaScript reads them.
 
     run_in_virtual_time(main())
+
+
+def test_many_unique_texts_take_three_runs_and_equal_ones_add_one_item(store, mails):
+    first = mails.put([0], unique="0")
+    runs = []
+
+    @store.atomic
+    def put_all():
+        runs.append(None)
+        return [mails.put([n], unique=str(n % 200)) for n in range(400)]
+
+    numbers = put_all()
+
+    assert (len(runs), len(mails), numbers[0], numbers[:200]) == (3, 200, first, numbers[200:])
 
 
 def test_a_job_sees_no_context_variable_that_an_earlier_job_has_set(mails):
@@ -115,14 +128,14 @@ def test_a_queue_of_another_store_is_refused(store, cluster):
 
 
 def test_no_write_is_committed_if_the_queues_key_has_another_type(store, mails, stock):
-    store.set("mails/#waiting", "text")
+    store.set("mails/#ready", "text")
 
     @store.atomic
     def order():
         stock["hats"] -= 1
         mails.put([1])
 
-    with pytest.raises(CommandError, match="'mails/#waiting' belongs to a queue"):
+    with pytest.raises(CommandError, match="'mails/#ready' belongs to a queue"):
         order()
     assert stock["hats"] == 5
 
@@ -170,7 +183,7 @@ def test_under_asyncio_each_committed_order_has_one_item_through_conflicts_and_l
         count = int(await first.get("counts/orders"))
         queue = AsyncQueue(first, key="mails", type=int, lease_seconds=3600)
         items = [await queue.take(timeout_seconds=0) for _ in range(count)]
-        assert [item.value for item in items] == [*range(1, count + 1)]
+        assert sorted(item.value for item in items) == [*range(1, count + 1)]
         assert 20 < count == await queue.length() < 24
 
     run_in_virtual_time(main())

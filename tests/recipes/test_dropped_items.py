@@ -3,6 +3,7 @@
 import pickle
 from copy import copy, deepcopy
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -36,5 +37,7 @@ def test_an_items_lease_expires_after_its_last_copy_is_dropped(
     items.pop()
     simulation.wait(3)
 
-    assert len(simulation.call("KEYS", "jobs/#lease/*")) == count - 1
+    other = AsyncQueue(simulation.program(), key="jobs")
+    taken = [simulation.run(other.store, partial(other.take, timeout_seconds=0)) for _ in range(2)]
+    assert [item and item.text for item in taken] == ["work", None]
     assert caplog.text.count("dropped without done()") == 1

@@ -10,6 +10,7 @@ from tests.recipes.simulation import RecipeSimulation
 
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client import ClientError, CommandError, NotReachableError, UnknownOutcomeError
+from multipaxos.instruments.simulation.recipes.transfers import SimulatedRunner, SimulatedStore
 from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 from multipaxos.recipes import AsyncQueue, AsyncSession
 from multipaxos.recipes.queueing import claiming
@@ -21,8 +22,14 @@ class Mail:
     copies: int = 1
 
 
-def new_queue(simulation, **options):
-    return AsyncQueue(simulation.program(), key="q", **options)
+def new_queue(simulation, key="q", **options):
+    """Return a queue in a new program, which also has atomic functions."""
+    program = simulation.program()
+    runner = SimulatedRunner(SimulatedStore(program, SimulatedRunner))
+    runner.store = program
+    program._execute = lambda command, _seconds: program.execute(*command)  # noqa: SLF001
+    program.atomic = runner.wrap
+    return AsyncQueue(program, key=key, **options)
 
 
 def put(simulation, queue, *values, **options):
@@ -145,15 +152,16 @@ def test_an_item_whose_text_was_lost_in_a_retry_is_taken_again(simulation, monke
 
     async def execute_losing_result(*command: str, **options: float) -> Outcome:
         outcome = await execute(*command, **options)
-        if "LMOVE" in command and not losses:
+        if "ZRANGESTORE" in command and not losses:
             losses.append(command)
             return Chosen(link=outcome.link, result=(True, RESULT_TOO_LARGE, 1, 0))
         return outcome
 
     monkeypatch.setattr(queue.store, "execute", execute_losing_result)
 
-    assert take(simulation, queue, 1).text == "long"
-    assert losses
+    item = take(simulation, queue, 1)
+
+    assert (item.text, item._entry.record.deaths, len(losses)) == ("long", 0, 1)  # noqa: SLF001
 
 
 def test_the_items_of_a_dead_worker_go_to_another_in_order(simulation):
@@ -163,7 +171,7 @@ def test_the_items_of_a_dead_worker_go_to_another_in_order(simulation):
     assert take(simulation, second, 5) is None
     first.store.die()
 
-    item = take(simulation, second, 2.5)
+    item = take(simulation, second, 3.5)
     put(simulation, second, "d")
 
     assert (item.number, item.text, item.attempt) == (taken[0].number, "a", 1)
@@ -210,6 +218,53 @@ def test_closing_a_session_returns_its_items_to_waiting_workers(simulation):
     simulation.wait(0.2)
 
     assert call.result.number == item.number
+
+
+def test_done_ends_an_item_that_another_worker_has_taken(simulation):
+    slow, other = new_queue(simulation, lease_seconds=1), new_queue(simulation)
+    put(simulation, slow, "a")
+    item = take(simulation, slow)
+    slow.store.cut_off_until = simulation.now + 3
+    assert take(simulation, other, 5).text == "a"
+    other.store.die()
+    simulation.wait(12)
+
+    assert not simulation.run(slow.store, partial(slow.done, item))
+
+    assert drain(simulation, slow) == []
+    assert simulation.call("KEYS", "*") == ()
+
+
+@pytest.mark.parametrize("key", ["a*b->c", 4051 * "k"], ids=["star", "long"])
+def test_a_queue_works_with_any_key(simulation, key):
+    queue = new_queue(simulation, key)
+    put(simulation, queue, "short", unique="text")
+    put(simulation, queue, 5000 * "x")
+
+    assert drain(simulation, queue) == ["short", 5000 * "x"]
+
+
+def test_a_key_that_leaves_no_room_for_the_suffixes_is_refused(simulation):
+    with pytest.raises(ValueError, match="key can have 4051 characters"):
+        AsyncQueue(simulation.program(), key=4052 * "k")
+
+
+def test_put_many_takes_few_writes_and_keeps_the_order(simulation):
+    queue = new_queue(simulation)
+    texts = [f"{number:0100}" for number in range(1000)]
+
+    with simulation.record_commands() as requests:
+        numbers = simulation.run(queue.store, partial(queue.put_many, iter(texts)))
+
+    assert (len(requests), len(set(numbers))) == (3, 1000)
+    assert simulation.call("ZRANGE", "q/#ready", "0", "-1") == tuple(map(str, numbers))
+    assert simulation.run(queue.store, partial(queue.put_many, [])) == []
+
+
+@pytest.mark.parametrize("texts, message", [("abc", "a list of items"), (["a", None], "strings")])
+def test_put_many_checks_all_items_first(simulation, texts, message):
+    with pytest.raises(TypeError, match=message):
+        new_queue(simulation).put_many(texts)
 
 
 def test_an_item_of_another_queue_is_refused(simulation):
@@ -271,6 +326,40 @@ def test_an_impossible_delay_is_refused(simulation, seconds):
         new_queue(simulation).put("a", delay_seconds=seconds)
 
 
+def test_a_delayed_item_starts_before_those_that_became_due_later(simulation):
+    queue = new_queue(simulation)
+    put(simulation, queue, "first")
+    put(simulation, queue, "delayed", delay_seconds=1)
+    simulation.wait(2)
+    put(simulation, queue, "last")
+
+    assert drain(simulation, queue) == ["first", "delayed", "last"]
+
+
+# -- priorities ------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("delay_seconds", [0, 1])
+def test_the_higher_priority_starts_first(simulation, monkeypatch, delay_seconds):
+    monkeypatch.setattr(claiming, "PROMOTIONS_MAX", 2)
+    queue = new_queue(simulation)
+    for index, priority in enumerate([-100, 0, 100, 1, -1, 100, 0]):
+        put(simulation, queue, f"{priority}/{index}", priority=priority, delay_seconds=delay_seconds)
+    put(simulation, queue, "not due", priority=100, delay_seconds=3600)
+    simulation.wait(1)
+
+    items = [take(simulation, queue, 1) for _ in range(7)]
+
+    assert [item.text for item in items] == ["100/2", "100/5", "1/3", "0/1", "0/6", "-1/4", "-100/0"]
+    assert take(simulation, queue) is None
+
+
+@pytest.mark.parametrize("priority", [101, -101, 0.5, "1", None, True])
+def test_an_impossible_priority_is_refused(simulation, priority):
+    with pytest.raises(ValueError, match="priority must be a whole number from -100 to 100"):
+        new_queue(simulation).put("a", priority=priority)
+
+
 # -- types -----------------------------------------------------------------------------------------
 
 
@@ -304,7 +393,7 @@ def test_a_taken_item_that_does_not_fit_raises_for_its_value_and_can_be_finished
 # -- foreign data ----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("key, delay_seconds", [("q/#waiting", 0), ("q/#delayed", 1)])
+@pytest.mark.parametrize("key, delay_seconds", [("q/#ready", 0), ("q/#later", 1)])
 def test_a_put_into_a_key_of_another_type_is_refused(simulation, key, delay_seconds):
     queue = new_queue(simulation)
     simulation.call("SET", key, "text")
@@ -316,24 +405,36 @@ def test_a_put_into_a_key_of_another_type_is_refused(simulation, key, delay_seco
     assert simulation.call("KEYS", "*") == (key,)
 
 
-def test_text_that_was_pushed_by_hand_is_an_item(simulation):
-    simulation.call("RPUSH", "q/#waiting", "by hand")
+def test_a_record_that_was_overwritten_by_hand_is_an_items_text(simulation):
+    queue = new_queue(simulation)
+    (number,) = put(simulation, queue, "a")
+    simulation.call("SET", f"q/#record/{number}", "by hand")
 
-    assert drain(simulation, new_queue(simulation)) == ["by hand"]
+    assert drain(simulation, queue) == ["by hand"]
 
 
-def test_a_claim_that_has_lost_its_list_is_removed(simulation):
-    simulation.call("SADD", "q/#claims", "1:0:lost")
+def test_a_record_keeps_the_fields_of_a_newer_release(simulation):
+    queue = new_queue(simulation)
+    (number,) = put(simulation, queue, "a")
+    simulation.call("SET", f"q/#record/{number}", '{"text": "a", "colour": [1]}')
+
+    simulation.run(queue.store, partial(queue.give_back, take(simulation, queue)))
+
+    assert '"colour": [1]' in simulation.call("GET", f"q/#record/{number}")
+
+
+def test_a_claim_that_has_lost_its_items_is_removed(simulation):
+    simulation.call("SADD", "q/#taken", "lost")
 
     assert take(simulation, new_queue(simulation)) is None
     assert simulation.call("KEYS", "*") == ()
 
 
 def test_the_length_counts_more_claims_than_one_request_reads(simulation):
-    names = [f"1:0:{number}" for number in range(130)]
-    simulation.call("SADD", "q/#claims", *names)
+    names = [*map(str, range(130))]
+    simulation.call("SADD", "q/#taken", *names)
     for name in names[::43]:
-        simulation.call("RPUSH", f"q/#claimed/{name}", "a", "b")
+        simulation.call("ZADD", f"q/#taken/{name}", "1", "1", "2", "2")
     queue = new_queue(simulation)
 
     assert simulation.run(queue.store, queue.length) == 8

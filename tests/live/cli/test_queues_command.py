@@ -56,19 +56,24 @@ def test_items_are_counted_by_their_state(store, run_cli):
 
     assert cells(listing, 0) == ["key", "waiting", "delayed", "running", "failed", "oldest"]
     assert (listing.exit_code, cells(listing, 1)[:5]) == (0, ["counted/a", "5", "1", "1", "0"])
+    number, _, worker, task = cells(listing, 5)
+    assert (number, worker, task) == (str(running.number), queue.name, "-")
     assert queue.done(running)
     assert run_cli("counted/b", "--check").stdout == "no queue with this prefix has items\n"
 
 
 @pytest.mark.parametrize("minutes, exit_code", [(2, 0), (11, 1)])
-@pytest.mark.parametrize("place", ["waiting", "delayed"])
+@pytest.mark.parametrize("place", ["waiting", "delayed", "ready", "later", "behind"])
 def test_the_check_fails_if_a_due_item_has_waited_long(store, run_cli, place, minutes, exit_code):
     key = f"aged/{place}/{minutes}/q"
     due_ms = int(1000 * (time.time() - 60 * minutes))
     if place == "waiting":
         store.call("RPUSH", f"{key}/#waiting", f"1 {due_ms} 0 0 text")
+    elif place == "behind":  # An item of a higher priority is newer.
+        store.call("ZADD", f"{key}/#ready", due_ms, "1")
+        Queue(store, key=key).put("urgent", priority=1)
     else:
-        store.call("ZADD", f"{key}/#delayed", due_ms, "1-0")
+        store.call("ZADD", f"{key}/#{place}", due_ms, "1")
 
     checked = run_cli(key, "--check")
 
@@ -98,7 +103,20 @@ def test_a_failed_item_is_shown_as_text_and_fails_the_check(store, run_cli):
     shown_number, _, attempts, shown_text, error = cells(listing, 5)
     assert (shown_number, attempts, error) == (str(number), "1", r"OSError: \x1b[2J[red]né\udcff")
     assert (shown_text[:4], shown_text[-4:]) == (r"\x1b", "x...")
-    assert json.loads(checked.stdout)["queues"][0]["failed_items"][0]["text"] == text
+    (item,) = json.loads(checked.stdout)["queues"][0]["failed_items"]
+    assert (item["text"], "raise OSError(item.text)" in item["traceback"]) == (text, True)
+
+
+def test_the_largest_items_are_failed_listed_and_retried_together(store, run_cli):
+    texts = [letter * 16 * 2**20 for letter in "ab"]
+    queue, _ = queue_with_failed_items(store, "largest", *texts)
+
+    items = json.loads(run_cli("largest", "--json").stdout)["queues"][0]["failed_items"]
+    assert {item["text"] for item in items} == {*texts}
+    assert run_cli("largest", "--retry", "all").stdout == "retried: 2\n"
+
+    assert all(queue.done(queue.take()) for _ in texts)
+    assert store.keys("largest/#[rt]*") == []
 
 
 def test_one_or_all_failed_items_are_retried_or_deleted(store, run_cli):
@@ -113,7 +131,7 @@ def test_one_or_all_failed_items_are_retried_or_deleted(store, run_cli):
     assert (again.exit_code, f"no failed item {numbers[4]}" in again.stderr) == (3, True)
     assert run_cli("mended", "--retry", "all").stdout == "retried: 38\n"
 
-    assert (len(queue), store.keys("mended/#failed*")) == (38, [])
+    assert (len(queue), store.keys("mended/#spent")) == (38, [])
     assert run_cli("mended", "--delete", "all").exit_code == 3
 
 

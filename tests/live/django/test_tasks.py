@@ -20,6 +20,7 @@ import asyncio, os, signal, threading, time
 from django.contrib.auth.models import Group
 from django.db import connection
 from django.db.backends.signals import connection_created
+from multipaxos.recipes import GiveUp, Retry
 
 @task
 def add(first, second=0):
@@ -35,6 +36,19 @@ def flaky(context, failures):
     if context.attempt <= failures:
         raise OSError(f"trouble {context.attempt}")
     return context.attempt
+
+@task(takes_context=True)
+def refresh(context):
+    context.task_result.refresh()
+    return context.attempt, context.task_result.status
+
+@task(takes_context=True)
+def steer(context):
+    raise Retry(seconds=0) if context.attempt < 4 else GiveUp("never")
+
+@task
+async def hang():
+    await asyncio.Event().wait()
 
 @task
 def wait_for(name):
@@ -66,6 +80,7 @@ def chain():
     add.enqueue(1)
 """
 HELPERS = """
+from dataclasses import replace
 from datetime import timedelta
 from django.contrib.auth.models import Group
 from django.db import transaction
@@ -77,11 +92,13 @@ from hall.tasks import *
 from multipaxos.django.scheduling import jobs
 from multipaxos.django import options
 from multipaxos.recipes.hosting.registry import REGISTRY
-from multipaxos.django.tasking import queue as queue_module, run as run_module
+from multipaxos.django.tasking import queue as queue_module
+from multipaxos.django.tasking.history import Attempt
+from multipaxos.recipes.queueing import outcomes
 from multipaxos.recipes.queueing.inspection import QueueInspector
 
 queue = queue_module.task_queue(options.task_queues()[0])
-queue._retry_seconds = 0
+queue._limits = replace(queue._limits, retry_seconds=0)
 inspector = QueueInspector(store, queue.key)
 heard = []
 
@@ -172,7 +189,6 @@ assert (claimed.return_value, waiting.return_value, delayed.status) == ("survive
 
 def test_a_short_task_needs_no_request_of_its_own(project):
     project.run("""
-run_module.SHORT_TASK_SECONDS = 1000
 result = add.enqueue(1)
 commands = []
 call = store.call
@@ -184,17 +200,85 @@ assert not commands and (ended(result).return_value, result.attempts) == (1, 1)
 """)
 
 
-def test_a_beginning_that_is_recorded_late_does_not_undo_the_end(project):
+def test_a_late_beginning_does_not_undo_an_end_and_nothing_undoes_a_success(project):
     project.run("""
-result = flaky.enqueue(1)
-timers = []
-run_module.Timer = lambda _, *call: timers.append(threading.Timer(1000, *call)) or timers[-1]
+failed, done = flaky.enqueue(1), add.enqueue(1)
 backend.run_queued()
+beginning = store.call("LINDEX", queue.layout.history(failed.id), 1)
+second_run = Attempt(token=2**60, status="FAILED", worker_id="other", ended_at=time.time())
 
-timers[0].function(*timers[0].args)
+store.call("RPUSH", queue.layout.history(failed.id), beginning)
+store.call("RPUSH", queue.layout.history(done.id), second_run.serialized)
 
-result.refresh()
-assert (result.status, result.attempts, len(result.errors)) == ("FAILED", 1, 1)
+assert (ended(failed).status, failed.attempts, len(failed.errors)) == ("FAILED", 1, 1)
+assert ended(done).return_value == 1
+""")
+
+
+def test_a_task_sees_its_attempt_in_the_stored_result(project):
+    project.run("""
+refresh.enqueue()
+assert backend.run_queued()[0].return_value == [1, "RUNNING"]
+""")
+
+
+def test_priorities_unique_texts_and_cancelling(project):
+    project.set_entry(OPTIONS={"RESULT_SECONDS": 7200})
+
+    project.run("""
+once = add.using(unique="u")
+low, first, cancelled = add.using(priority=-1).enqueue(1), once.enqueue(2), add.enqueue(3)
+assert once.enqueue(4).id == store.atomic(lambda: once.enqueue(5).id)() == first.id
+with transaction.atomic():
+    absorbed = once.enqueue(6)
+high, other = add.using(priority=100).enqueue(7), add.using(unique="v").enqueue(8)
+assert backend.cancel(cancelled.id) and backend.cancel(add.using(unique="v"))
+
+assert [result.return_value for result in backend.run_queued()] == [7, 2, 1]
+assert (add.get_result(high.id).task.priority, add.get_result(first.id).task) == (100, once)
+assert not any(map(backend.cancel, [cancelled, first, once, "x"]))
+for result, reason in [(cancelled, "cancelled"), (other, "cancelled"), (absorbed, first.id)]:
+    (error,) = ended(result).errors
+    assert (result.status, error.exception_class.__name__) == ("FAILED", "CancelledError")
+    assert reason in error.traceback
+assert {round(seconds_to_live(each) / 3600) for each in (low, cancelled, absorbed)} == {2}
+""")
+
+
+def test_a_task_steers_its_retries(project):
+    project.set_entry(OPTIONS={"ATTEMPTS": 2})
+
+    project.run("""
+result = steer.enqueue()
+backend.run_queued()
+assert (ended(result).status, result.attempts) == ("FAILED", 4)
+assert [error.exception_class for error in result.errors] == [GiveUp]
+""")
+
+
+def test_a_task_fails_at_the_time_limit_and_the_next_one_runs(project):
+    project.set_entry(OPTIONS={"TIME_LIMIT_SECONDS": 1})
+
+    project.run("""
+listen()
+results = wait_for.enqueue("never"), hang.enqueue(), add.enqueue(1)
+start_workers()
+
+assert [ended(result).status for result in results] == ["FAILED", "FAILED", "SUCCESSFUL"]
+for result, name in zip(results, ["wait_for", "hang"]):
+    (error,) = result.errors
+    assert error.exception_class is TimeoutError and f"in {name}" in error.traceback
+wait_until(lambda: [name for name, *_ in heard].count("finished") == 3)
+""")
+
+
+def test_the_result_of_a_task_that_cannot_be_imported_does_not_exist(project):
+    project.run("""
+import hall.tasks
+result = add.enqueue(1)
+del hall.tasks.add
+with raises(TaskResultDoesNotExist, "is unknown"):
+    backend.get_result(result.id)
 """)
 
 
@@ -563,7 +647,7 @@ inspector.retry([int(result.id)])
 assert (ended(result).return_value, len(result.errors)) == (6, 5)
 
 REGISTRY.end()
-queue._retry_seconds = 1000
+queue._limits = replace(queue._limits, retry_seconds=1000)
 result = flaky.enqueue(1)
 backend.run_queued()
 result.refresh()
@@ -593,28 +677,23 @@ else:
 """)
 
 
-def test_a_task_that_cannot_be_imported_gets_ten_attempts(project):
+def test_a_task_that_cannot_be_imported_waits_a_day_for_a_worker_that_can(project):
     project.run("""
 import hall.tasks
+outcomes.POSTPONEMENT_SECONDS_MIN = 0.01
 lost, found = add.enqueue(1), flaky.enqueue(0)
-imports = []
-
-def import_late(name):
-    imports.append(name)
-    if name == "flaky" and imports.count(name) >= 10:
-        return flaky
-    raise AttributeError(name)
-
 del hall.tasks.add, hall.tasks.flaky
-hall.tasks.__getattr__ = import_late
-backend.run_queued()
+assert backend.run_queued() == []
+
+hall.tasks.flaky = flaky
+outcomes.POSTPONED_SECONDS_MAX = 0
+wait_until(lambda: backend.run_queued() is None or not queue.length())
 hall.tasks.add = add
 
 assert (ended(found).return_value, found.errors) == (1, [])
 assert (ended(lost).status, lost.attempts) == ("FAILED", 0)
 assert [error.exception_class for error in lost.errors] == [ImportError]
-(failed,) = inspector.read_status(now=time.time(), failed_items_max=9).failed_items
-assert (failed.number, failed.attempts) == (int(lost.id), 10)
+assert inspector.failed_numbers() == [int(lost.id)]
 """)
 
 
@@ -622,6 +701,7 @@ def test_an_item_that_names_no_task_is_not_called(project):
     project.run("""
 queue.put('{"task": "os.mkdir", "args": ["made"], "kwargs": {}, "enqueued_at": 0}')
 queue.put("no JSON")
+outcomes.POSTPONED_SECONDS_MAX = 0
 
 assert backend.run_queued() == []
 assert len(inspector.failed_numbers()) == 2 and not os.path.exists("made")

@@ -1,6 +1,7 @@
 """The queue on real servers: with the items of 0.14.0, under asyncio, and embedded."""
 
 import asyncio
+import re
 import subprocess
 import sys
 import threading
@@ -98,6 +99,59 @@ def test_a_child_that_a_job_has_forked_ends_with_the_job(cluster):
     assert output.split() == [b"0", b"0", b"0"]
 
 
+HANGING_PROGRAM = """
+import asyncio, sys, threading
+from multipaxos import connect, connect_async
+from multipaxos.recipes import AsyncQueue, Queue
+addresses, kind, ending = sys.argv[1:]
+options = {"key": kind + ending, "attempts": 1, "lease_seconds": 3600}
+options["time_limit_seconds"] = 0.2 if ending == "limit" else None
+has_begun = threading.Event()
+
+def hang_in_thread():
+    has_begun.set()
+    threading.Event().wait()
+
+async def hang_in_loop():
+    has_begun.set()
+    try:
+        await asyncio.Event().wait()
+    finally:
+        print("cancelled")
+
+async def main():
+    queue = AsyncQueue(connect_async(addresses, timeout_seconds=60), **options)
+    number = await queue.task(hang_in_loop if kind == "loop" else hang_in_thread).put()
+    queue.start()
+    await asyncio.to_thread(has_begun.wait)
+    print(await queue.stop(None if ending == "limit" else 0.1), (await queue.status(number)).state)
+
+if kind == "blocking":
+    queue = Queue(connect(addresses, timeout_seconds=60), **options)
+    number = queue.task(hang_in_thread).put()
+    queue.start()
+    has_begun.wait()
+    print(queue.stop(None if ending == "limit" else 0.1), queue.status(number).state)
+else:
+    asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("kind", ["blocking", "thread", "loop"])
+@pytest.mark.parametrize("ending", ["limit", "timeout"])
+def test_neither_stop_nor_the_exit_waits_for_a_hung_job(cluster, kind, ending):
+    command = [sys.executable, "-c", HANGING_PROGRAM, cluster.addresses, kind, ending]
+
+    run = subprocess.run(
+        command, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX, check=True
+    )
+
+    assert ("True failed" if ending == "limit" else "False running") in run.stdout
+    assert ("cancelled" in run.stdout) == (kind == "loop")
+    if ending == "limit":
+        assert re.search(r"The job was here:.*in hang_in_", run.stderr, re.DOTALL)
+
+
 def test_under_asyncio_coroutines_run_as_tasks_and_plain_functions_in_threads(cluster):
     async def main():
         async with connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
@@ -131,4 +185,7 @@ def test_an_embedded_store_runs_jobs(tmp_path):
         assert values.get(timeout=WAIT_SECONDS_MAX) == 2
         queue.stop()
 
+        number = queue.put(3, unique="u")
+        assert queue.put(4, unique="u") == queue.status(unique="u").number == number
+        assert queue.cancel(number)
         assert len(queue) == 0

@@ -133,7 +133,7 @@ def test_a_queue_under_the_users_prefix_needs_no_other_permission(cluster: LiveC
     with log_in(cluster, "ann") as store:
         queue = Queue(store, key="ann/mails", attempts=2, retry_seconds=0, lease_seconds=3600)
         queue.start(lambda item: attempts.put(item.attempt) or 1 / 0)
-        store.atomic(queue.put)("hello")
+        store.atomic(queue.put)("hello", unique="greeting")
         assert [attempts.get(timeout=WAIT_SECONDS_MAX) for _ in range(2)] == [1, 2]
         queue.stop()
         with pytest.raises(RefusedError, match="NOPERM"):

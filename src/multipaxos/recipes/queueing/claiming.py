@@ -216,10 +216,12 @@ class Claimer:
             expect_result(("ZCOUNT", layout.delayed, *scores_until(due_by_ms)), 0),
         ]
         commands = self._claim_commands(name, min(count, CLAIM_ITEMS_MAX))
-        own_count = len(commands)
+        own_results = slice(None)
         if settlement is not None:
+            # The items that it returns come first, because they may be the next to start.
+            own_results = slice(len(settlement.moves), len(settlement.moves) + len(commands))
             conditions += settlement.conditions
-            commands += settlement.commands
+            commands = [*settlement.moves, *commands, *settlement.last_commands]
         next_survey_at = self._next_survey_at
         self.forget()
         self._news_links.pop(News.WAITING, None)
@@ -227,7 +229,7 @@ class Claimer:
         if reply is None:
             return None
         try:
-            entries = await self._read_claim(Reply(reply.link, reply.result[:own_count]), call)
+            entries = await self._read_claim(Reply(reply.link, reply.result[own_results]), call)
         except BaseException:
             self._leases.release_in_background(lease)
             raise

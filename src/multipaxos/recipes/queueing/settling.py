@@ -51,7 +51,9 @@ class Settlement:
 
     def __init__(self, endings: Sequence[Ending], layout: QueueLayout, unique_id: str) -> None:
         self.conditions: list[Command] = []
-        self.commands: list[Command] = []
+        self.moves: list[Command] = []
+        self.last_commands: list[Command] = []
+        """These must end the write."""
         self.ended_claims: list[Claim] = []
         self._layout = layout
         self._endings = [
@@ -64,16 +66,21 @@ class Settlement:
             self._leave(claim, own_endings)
         if done := [each.entry for each in self._endings if not each.kept]:
             items = [(entry.number, entry.record) for entry in done]
-            self.commands += layout.remove(items, may_wait=False)
+            self.moves += layout.remove(items, may_wait=False)
         kept = [(each.entry.number, *each.kept) for each in self._endings if each.kept]
         if kept:
             record_keys = [layout.record(number) for number, _, _ in kept]
             self.conditions.append(expect_result(("EXISTS", *record_keys), len(kept)))
-            self.commands += layout.keep(kept)
+            self.moves += layout.keep(kept)
         added_commands = [command for each in self._endings for command in each.commands]
         if kept or added_commands:
             news = layout.news_of(place for _, _, place in kept)
-            self.commands += [*added_commands, layout.announce(news, unique_id)]
+            self.last_commands = [*added_commands, layout.announce(news, unique_id)]
+
+    @property
+    def commands(self) -> list[Command]:
+        """All commands. There are none if nothing is left to record."""
+        return [*self.moves, *self.last_commands]
 
     def _leave(self, claim: Claim, endings: Sequence[Ending]) -> None:
         key = self._layout.claimed(claim.name)
@@ -83,9 +90,9 @@ class Settlement:
         numbers = [each.entry.number for each in endings]
         if claim.entries.keys() <= set(numbers):
             self.ended_claims.append(claim)
-            self.commands += self._layout.end_claim(claim.name)
+            self.moves += self._layout.end_claim(claim.name)
         else:
-            self.commands.append(("ZREM", key, *numbers))
+            self.moves.append(("ZREM", key, *numbers))
 
     def confirm(self) -> None:
         """Note that the write has been applied."""
