@@ -344,13 +344,23 @@ def test_the_higher_priority_starts_first(simulation, monkeypatch, delay_seconds
     monkeypatch.setattr(claiming, "PROMOTIONS_MAX", 2)
     queue = new_queue(simulation)
     for index, priority in enumerate([-100, 0, 100, 1, -1, 100, 0]):
-        put(simulation, queue, f"{priority}/{index}", priority=priority, delay_seconds=delay_seconds)
+        put(
+            simulation, queue, f"{priority}/{index}", priority=priority, delay_seconds=delay_seconds
+        )
     put(simulation, queue, "not due", priority=100, delay_seconds=3600)
     simulation.wait(1)
 
     items = [take(simulation, queue, 1) for _ in range(7)]
 
-    assert [item.text for item in items] == ["100/2", "100/5", "1/3", "0/1", "0/6", "-1/4", "-100/0"]
+    assert [item.text for item in items] == [
+        "100/2",
+        "100/5",
+        "1/3",
+        "0/1",
+        "0/6",
+        "-1/4",
+        "-100/0",
+    ]
     assert take(simulation, queue) is None
 
 

@@ -176,7 +176,8 @@ def test_an_idle_worker_looks_once_a_second_and_rarely_writes(simulation, produc
         simulation.wait(30)
 
     assert worker.ended == ["a"]
-    assert requests.count("TRANSACTION") <= 3 < 28 <= requests.count("READS") <= 30
+    assert requests.count("TRANSACTION") <= 3
+    assert 28 <= requests.count("READS") <= 30
 
 
 def test_an_item_wakes_at_most_two_idle_workers(simulation, producer):
@@ -257,7 +258,7 @@ def test_by_default_ten_attempts_take_about_a_day(simulation):
 
 
 def raising(simulation, error, **options):
-    """Start a worker whose job raises *error*; return the attempts that it sees, and their times."""
+    """Start a worker whose job raises *error*; return its attempts with their times."""
     queue = new_queue(simulation, **options)
     seen = []
 

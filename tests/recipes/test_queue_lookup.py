@@ -79,13 +79,13 @@ def test_concurrent_puts_with_one_text_add_one_item(simulation, store_count):
 
 
 def test_each_task_has_its_own_texts(simulation, queue):
-    first, second = (queue.task(lambda n: None, name=name) for name in "ab")
+    first, second = (queue.task(lambda _: None, name=name) for name in "ab")
 
     numbers = simulation.run(queue.store, partial(first.using(unique="u").put_many, [(1,), (2,)]))
     assert status(simulation, queue, unique="u").number == numbers[0] == numbers[1]
     other = simulation.run(queue.store, partial(second.using(unique="u").put, 3))
 
-    with pytest.raises(ValueError, match="the tasks 'a' and 'b' have items .* also pass task="):
+    with pytest.raises(ValueError, match=r"the tasks 'a' and 'b' have items .* also pass task="):
         cancel(simulation, queue, unique="u")
     assert cancel(simulation, queue, unique="u", task=first)
     assert status(simulation, queue, unique="u").number == other
@@ -102,7 +102,7 @@ def test_an_atomic_function_commits_only_while_the_absorbing_item_waits(
     async def claim_before_commit(command, send):
         if command[0] == "TRANSACTION" and is_claimed_meanwhile and not items:
             items.append(simulation.start(worker.store, worker.take))
-            await queue.store.sleep(0.1)
+            await queue.runner.sleep(0.1)
         return await send()
 
     intercept(monkeypatch, queue.store, claim_before_commit)
@@ -147,7 +147,8 @@ def test_status_follows_an_item_and_cancel_removes_it_unless_it_is_claimed(simul
     assert are_cancelled == [True, True, False, True, True]
     assert (len(worker.began), keys_of_items(simulation)) == (3, [])
     assert not any(status(simulation, queue, n) or cancel(simulation, queue, n) for n in numbers)
-    assert not (status(simulation, queue, unique="u") or cancel(simulation, queue, unique="u"))
+    assert not status(simulation, queue, unique="u")
+    assert not cancel(simulation, queue, unique="u")
 
 
 def test_an_item_that_is_claimed_during_cancel_stays(simulation, queue, monkeypatch):

@@ -110,7 +110,7 @@ def test_a_task_has_its_own_limits_and_priority_and_can_get_its_item(simulation,
 
 def test_a_name_survives_a_rename_and_a_new_parameter_gets_its_default(simulation, jobs):
     calls = []
-    put_call(simulation, jobs, jobs.task(lambda order: None, name="deliver"), 17)
+    put_call(simulation, jobs, jobs.task(lambda order: order, name="deliver"), 17)
     newer = new_queue(simulation)
 
     @newer.task(name="deliver")
@@ -124,9 +124,11 @@ def test_a_name_survives_a_rename_and_a_new_parameter_gets_its_default(simulatio
 
 
 def test_an_argument_that_the_worker_does_not_know_fails_the_attempt(simulation, jobs):
-    number = put_call(simulation, jobs, jobs.task(lambda order, gift: None, name="a"), 17, True)
+    number = put_call(
+        simulation, jobs, jobs.task(lambda order, gift: (order, gift), name="a"), 17, True
+    )
     older = new_queue(simulation)
-    older.task(lambda order: None, name="a")
+    older.task(lambda order: order, name="a")
 
     older.start()
     simulation.wait(0.5)
@@ -179,7 +181,7 @@ def undefined(hook: "Missing"): ...  # noqa: F821
 @pytest.mark.parametrize(
     "use, error, message",
     [
-        (lambda jobs: [jobs.task(lambda: n) for n in "ab"], ValueError, "pass another name="),
+        (lambda jobs: [jobs.task(lambda: None) for _ in "ab"], ValueError, "pass another name="),
         (lambda jobs: jobs.task(generator), TypeError, "cannot be the generator"),
         (lambda jobs: jobs.task("name"), TypeError, "a task must be a function"),
         (lambda jobs: jobs.task(partial(print)), TypeError, "a task's name must be a string"),

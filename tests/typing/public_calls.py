@@ -55,6 +55,26 @@ async def asyncio_calls(store: AsyncStore, server: ReplicatedValue) -> None:
     assert_type([key async for key in store.scan()], list[str])
 
 
+async def tasks(store: Store, async_store: AsyncStore) -> None:
+    jobs = Queue(store, key="jobs")
+
+    @jobs.task
+    def deliver(url: str, order: int = 0) -> bool:
+        return bool(url and order)
+
+    @AsyncQueue(async_store, key="jobs").task(takes_item=True, attempts=2)
+    async def remind(item: Item, order: int) -> None:
+        assert item.number != order
+
+    assert_type(deliver("here", 17), bool)
+    assert_type(deliver.using(priority=1).put("here", order=17), int)
+    assert_type(deliver.put_many([("here", 17)]), list[int])
+    assert_type(jobs.cancel(unique="order 17", task=deliver), bool)
+    assert_type(await remind.put(17), int)
+    deliver.put(17)  # type: ignore[arg-type]
+    await remind.put("17")  # type: ignore[arg-type]
+
+
 def an_address_is_no_store() -> None:
     Lock("localhost:7001", key="job")  # type: ignore[arg-type]
     ReplicatedDict("localhost:7001", "seats/")  # type: ignore[call-overload]

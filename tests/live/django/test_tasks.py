@@ -345,7 +345,7 @@ def plain():
     pass
 
 for enqueue, error, text in [
-    (lambda: add.using(priority=1), InvalidTask, "priority"),
+    (lambda: add.using(priority=101), InvalidTask, "priority"),
     (lambda: add.using(queue_name="other"), InvalidTask, "not valid"),
     (lambda: add.enqueue({1}), TypeError, "Unsupported type"),
     (task(plain).enqueue, InvalidTask, "No worker could import"),
@@ -479,13 +479,14 @@ assert [result.status for result in asyncio.run(test())] == ["SUCCESSFUL"]
 def test_a_process_under_gevent_leaves_an_async_task_to_others(project):
     """An event loop in one greenlet would make Django refuse the SQL queries of all others."""
     project.run("""
-run_module.are_threads_greenlets = lambda: True
-describe.enqueue()
+from multipaxos.django.tasking import run
+run.are_threads_greenlets = lambda: True
+left = describe.enqueue()
 add.enqueue(1)
 
-assert sorted(result.status for result in backend.run_queued()) == ["FAILED", "SUCCESSFUL"]
-(item,) = inspector.read_status(now=0, failed_items_max=1).failed_items
-assert (item.attempts, "runschedules" in item.error) == (10, True)
+assert [result.status for result in backend.run_queued()] == ["SUCCESSFUL"]
+status = queue.status(int(left.id))
+assert (status.attempts, "runschedules" in status.error) == (0, True)
 """)
 
 

@@ -120,7 +120,7 @@ async def hang_in_loop():
         print("cancelled")
 
 async def main():
-    queue = AsyncQueue(connect_async(addresses, timeout_seconds=60), **options)
+    queue = AsyncQueue(await connect_async(addresses, timeout_seconds=60), **options)
     number = await queue.task(hang_in_loop if kind == "loop" else hang_in_thread).put()
     queue.start()
     await asyncio.to_thread(has_begun.wait)
