@@ -311,6 +311,7 @@ def test_a_long_traceback_keeps_both_ends(simulation, producer):
     simulation.wait(0.5)
 
     traceback = status(simulation, producer, number).traceback
+    assert traceback.count('File "') == 1  # The worker's own frames are left out.
     assert (traceback[:9], traceback[-4:], len(traceback) < 17_000) == ("Traceback", "end\n", True)
 
 

@@ -64,7 +64,8 @@ queue = fail("<i>mails", "<script>alert(1)</script>", "x" * 10_000, "byte \udcff
 queue.put("running")
 item = queue.take()
 an_hour_ago_ms = int(1000 * (time.time() - 3600))
-store.call("RPUSH", queue.layout.waiting, *[f"7 {an_hour_ago_ms} 0 0 waiting"] * 4)
+for number in queue.put_many(4 * ["waiting"]):
+    store.call("ZADD", queue.layout.waiting, an_hour_ago_ms, number)
 for _ in range(2):
     queue.put("delayed", delay_seconds=1000)
 

@@ -237,9 +237,9 @@ class WorkerRecipe(KeyedRecipe, ABC, Generic[W]):
         check_for_fork()
         web_servers.starts.pop(self, None)
         worker = self._worker
+        self._request_stop()
         if worker is None:
             return True
-        worker.request_stop()
         if self.runner.current_caller() in worker.threads_or_tasks:
             return False
         await self.runner.wait_for(worker.ended, timeout_seconds)

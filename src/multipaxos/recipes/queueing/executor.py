@@ -17,7 +17,7 @@ from multipaxos.recipes.queueing.outcomes import (
     judge,
     postpone,
 )
-from multipaxos.recipes.queueing.running import Run, WorkerQueue
+from multipaxos.recipes.queueing.running import Run, WorkerQueue, read_text
 from multipaxos.recipes.queueing.settling import Ending
 from multipaxos.recipes.queueing.slots import Slot, SlotPool
 
@@ -27,6 +27,7 @@ AHEAD_SECONDS = 0.02
 """A worker claims as many items as it has lately finished in this time."""
 AHEAD_GROWTH_MAX = 4
 """One short job proves little, so a claim is at most this many times as large as the last."""
+_OWN_PACKAGE = "multipaxos."
 
 
 class JobExecutor:
@@ -189,7 +190,7 @@ class JobExecutor:
             text = record.text
             if text is None:
                 with RecipeCall(self._runner, self._runner.call_limiter) as call:
-                    text = await run.read_text(self._queue.layout, call)
+                    text = await read_text(self._queue.layout, run.entry.number, record, call)
             if text is None:
                 return Outcome(Verdict.DONE, record)
             run.item = self._queue.make_item(run.claim, run.entry, text, is_for_job=True)
@@ -199,6 +200,8 @@ class JobExecutor:
             run.job = self._queue.job_for(run.item, record, self._plain_job)
         except CannotStartError as error:
             return postpone(error.__cause__ or error, record, self._now_ms())
+        except MultipaxosError as error:  # The long text could not be read.
+            return postpone(error, record, self._now_ms())
         return None
 
     async def _call_job(self, run: Run) -> Outcome:
@@ -216,7 +219,7 @@ class JobExecutor:
                 leave_event=leave_event,
             )
         except self._worker.job_errors as error:
-            return judge(error, run.record, run.job.limits)
+            return judge(_without_own_frames(error), run.record, run.job.limits)
         return Outcome(Verdict.DONE, run.record)
 
     def _end(self, run: Run, outcome: Outcome) -> None:
@@ -225,3 +228,11 @@ class JobExecutor:
 
     def _now_ms(self) -> int:
         return round(1000 * self._runner.time_of_day())
+
+
+def _without_own_frames(error: BaseException) -> BaseException:
+    """Let the traceback of *error* begin in the job."""
+    entry = error.__traceback__
+    while entry and entry.tb_next and _OWN_PACKAGE in str(entry.tb_frame.f_globals.get("__name__")):
+        entry = entry.tb_next
+    return error.with_traceback(entry)

@@ -15,6 +15,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from math import ceil, inf
+from operator import itemgetter
 from typing import Any, Concatenate, Generic, Literal, Protocol, TypeVar, Unpack, cast, overload
 
 from typing_extensions import override
@@ -51,7 +52,7 @@ from multipaxos.recipes.queueing.putting import (
 from multipaxos.recipes.queueing.records import NUMBER_LIMIT, Entry, NumberSource, Record
 from multipaxos.recipes.queueing.running import Job
 from multipaxos.recipes.queueing.settling import Claim
-from multipaxos.recipes.queueing.task import M_co, N_co, P, R, Task, TaskOptions
+from multipaxos.recipes.queueing.task import M_co, N_co, P, Pick, R, Task, TaskOptions
 from multipaxos.recipes.queueing.worker import QueueWorker
 from multipaxos.stores.user_functions import check_function, is_async_function
 from multipaxos.system.forking import check_for_fork
@@ -168,7 +169,12 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
         check_count("attempts", own_limits.attempts)
         options = PutOptions(priority=priority)
         task: AnyTask = Task(
-            function, self, name=name, takes_item=takes_item, limits=own_limits, options=options
+            function,
+            self._put,
+            name=name,
+            takes_item=takes_item,
+            limits=own_limits,
+            options=options,
         )
         self._tasks[name] = task
         return task
@@ -197,7 +203,7 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
         loop. There it writes before it returns.
         """
         options = PutOptions(delay_seconds=delay_seconds, priority=priority, unique=unique)
-        return self.put_text(self._encode(text), None, options)
+        return cast("N_co", self._put([self._encode(text)], None, options, itemgetter(0)))
 
     def put_many(
         self, texts: Iterable[Any], *, delay_seconds: Duration = 0, priority: int = 0
@@ -211,18 +217,7 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
         if isinstance(texts, str | bytes):
             raise TypeError("put_many takes a list of items: for one item, call put")
         options = PutOptions(delay_seconds=delay_seconds, priority=priority)
-        return self.put_texts([*map(self._encode, texts)], None, options)
-
-    def put_text(self, text: str, task: str | None, options: PutOptions) -> N_co:
-        """For a task: add an item whose *text* is encoded already."""
-        items = [self._new_item(text, task, options)]
-        return cast("N_co", self._put(items, lambda numbers: numbers[0]))
-
-    def put_texts(self, texts: Sequence[str], task: str | None, options: PutOptions) -> M_co:
-        """For a task: add items whose *texts* are encoded already."""
-        return cast(
-            "M_co", self._put([self._new_item(text, task, options) for text in texts], list)
-        )
+        return cast("M_co", self._put([*map(self._encode, texts)], None, options, list))
 
     def _encode(self, value: Any) -> str:
         if self._codec is not None:
@@ -248,8 +243,11 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
         )
         return NewItem(number, Addition(commands, type_check, unique_item))
 
-    def _put(self, items: Sequence[NewItem], pick: Callable[[list[int]], object]) -> object:
-        """Add *items*; return what *pick* makes of their numbers, or a coroutine for that."""
+    def _put(
+        self, texts: Sequence[str], task: str | None, options: PutOptions, pick: Pick
+    ) -> object:
+        """Add items; return what *pick* makes of their numbers, or a coroutine for that."""
+        items = [self._new_item(text, task, options) for text in texts]
         if current_attempt(self._store):
             return pick(self._add_in_attempt(items))
         if not self.is_async:

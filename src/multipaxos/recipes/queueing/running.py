@@ -9,14 +9,13 @@ from traceback import StackSummary, format_stack
 from types import FrameType
 from typing import Any, NamedTuple, Protocol
 
-from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.execution.calls import RecipeCall, log
 from multipaxos.recipes.execution.limiter import EventLike
 from multipaxos.recipes.leasing.leases import LeaseSet, OnLost
 from multipaxos.recipes.queueing.item import Item
 from multipaxos.recipes.queueing.layout import Place, QueueLayout
-from multipaxos.recipes.queueing.outcomes import CannotStartError, Limits, Outcome, Verdict
+from multipaxos.recipes.queueing.outcomes import Limits, Outcome, Verdict
 from multipaxos.recipes.queueing.records import Entry, Record
 from multipaxos.recipes.queueing.settling import Claim, Ending, put_back
 from multipaxos.recipes.queueing.slots import Slot
@@ -66,18 +65,9 @@ class Run:
         self.started_at = 0.0
         self.is_announced = False
         """Whether the queue knows that this run is a long one."""
-        self.is_left_behind = False
         self.leave_events: Sequence[EventLike] = ()
-        """Under asyncio, these cancel the job's coroutine, and end the wait for its thread."""
         self._thread_id: int | None = None
         self._coroutine: Any = None
-
-    async def read_text(self, layout: QueueLayout, call: RecipeCall) -> str | None:
-        """Return the item's text; None if the item is done. Raises CannotStartError."""
-        try:
-            return await read_text(layout, self.entry.number, self.record, call)
-        except MultipaxosError as error:
-            raise CannotStartError(f"the item could not be read: {error}") from error
 
     def call(self) -> object:
         """Call the job's function, and remember where it runs."""
@@ -98,8 +88,7 @@ class Run:
         return self._thread_id is not None or bool(self._coroutine and self._coroutine.cr_frame)
 
     def leave_behind(self) -> None:
-        """Cancel the job if it is a coroutine. Whatever it still does is not recorded."""
-        self.is_left_behind = True
+        """Under asyncio, cancel the job's coroutine, or end the wait for its thread."""
         for event in self.leave_events:
             event.set()
 
@@ -125,8 +114,11 @@ class Run:
             message = "%s has failed, and is kept: see 'multipaxos queues'"
             log.error(message, self.describe(layout.key), exc_info=outcome.error)
             ending = ending._replace(kept=(record, Place(layout.failed, str(now_ms))))
-        if self.item is not None and (commands := queue.closing_commands(self.item, outcome)):
-            return ending._replace(commands=commands)
+        try:
+            if self.item is not None and (commands := queue.closing_commands(self.item, outcome)):
+                return ending._replace(commands=commands)
+        except BaseException:  # noqa: BLE001 - without its ending, the item would stay claimed
+            log.exception("the result of %s could not be recorded", self.describe(layout.key))
         return ending
 
     def describe(self, queue_key: str) -> str:

@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from dataclasses import replace
 from functools import update_wrapper
-from typing import Any, Generic, ParamSpec, Protocol, Self, TypedDict, TypeVar
+from operator import itemgetter
+from typing import Any, Generic, ParamSpec, Self, TypeAlias, TypedDict, TypeVar, cast
 
 from typing_extensions import override
 
@@ -21,6 +22,8 @@ N_co = TypeVar("N_co", covariant=True)
 """What ``put`` returns: a number or, under asyncio, also a coroutine."""
 M_co = TypeVar("M_co", covariant=True)
 """The same for ``put_many``."""
+Pick: TypeAlias = Callable[[list[int]], object]
+"""Makes the result of ``put`` or ``put_many`` from the numbers of the items."""
 
 
 class TaskOptions(TypedDict, total=False):
@@ -37,23 +40,13 @@ class TaskOptions(TypedDict, total=False):
     priority: int
 
 
-class TextPutter(Protocol[N_co, M_co]):
-    """What a task needs of its queue."""
-
-    def put_text(self, text: str, task: str | None, options: PutOptions) -> N_co:
-        """Add one item."""
-
-    def put_texts(self, texts: Sequence[str], task: str | None, options: PutOptions) -> M_co:
-        """Add an item for each of *texts*."""
-
-
 class Task(Generic[P, R, N_co, M_co]):
     """A function that ``Queue.task`` has registered. Calling it runs the function here and now."""
 
     def __init__(
         self,
         function: Callable[..., R],
-        queue: TextPutter[N_co, M_co],
+        put: Callable[[Sequence[str], str, PutOptions, Pick], object],
         *,
         name: str,
         takes_item: bool,
@@ -64,7 +57,7 @@ class Task(Generic[P, R, N_co, M_co]):
         self.name = name
         self.function = function
         self.job = Job(self._run, is_async_function(function), limits)
-        self._queue = queue
+        self._put = put
         self._takes_item = takes_item
         self._options = options
         self._codec = ArgumentCodec(function, name, takes_item=takes_item)
@@ -84,7 +77,7 @@ class Task(Generic[P, R, N_co, M_co]):
         Raises TypeError or ValueError if the arguments do not fit the function's annotations.
         """
         text = self._codec.encode(arguments, keywords)
-        return self._queue.put_text(text, self.name, self._options)
+        return cast("N_co", self._put([text], self.name, self._options, itemgetter(0)))
 
     def put_many(self, calls: Iterable[tuple[Any, ...]]) -> M_co:
         """Add an item for each tuple of arguments in *calls*, like ``Queue.put_many``."""
@@ -96,7 +89,7 @@ class Task(Generic[P, R, N_co, M_co]):
                     f"not a {type(arguments).__name__}"
                 )
             texts.append(self._codec.encode(arguments, {}))
-        return self._queue.put_texts(texts, self.name, self._options)
+        return cast("M_co", self._put(texts, self.name, self._options, list))
 
     def using(
         self,
