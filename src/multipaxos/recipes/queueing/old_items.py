@@ -7,7 +7,8 @@ each claim. A failed item is a string. In release 0.14.0, item n is the string `
 0.14.0 must have stopped.
 
 A worker moves all old items to today's keys, a few at each survey, except those of a claim that
-still has its lease. Each write requires that the old keys are as they were read.
+still has its lease. Each write requires that the old keys are as they were read. A waiting item
+grows when it moves, so in a full store it moves only shortly before its turn.
 """
 
 import re
@@ -15,11 +16,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from itertools import compress
 from typing import Any, NamedTuple
 
+from multipaxos.errors import MultipaxosError
 from multipaxos.machines.pipelines import expect_result, expect_value
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.patterns import prefix_pattern
 from multipaxos.objects.atomic.attempt import Addition, merge_additions
-from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner, none_if_refused
+from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner, is_refusal, none_if_refused
 from multipaxos.recipes.queueing.layout import (
     PRIORITY_STEP_MS,
     News,
@@ -33,7 +35,9 @@ from multipaxos.stores.store import Store
 FIRST_SUFFIX = "/first"
 COLLECTION_SUFFIXES = "/#waiting", "/#delayed", "/#claims", "/#failed"
 ITEMS_PER_WRITE = 128, 8, 1
-"""If a write is refused, the items may be too large, and the next of these counts is tried."""
+"""If a write is refused, the store may have room for fewer items, and the next count is tried."""
+CHARACTERS_PER_WRITE = 256 * 1024
+"""The items of one write have at most this many characters, unless there is only one."""
 ITEMS_PER_EXISTS = 2048
 TIE_STEP_MS = 1 / 1024
 """Keeps the items of one millisecond in the order of their list."""
@@ -62,12 +66,13 @@ class OldCounts(NamedTuple):
     due_times_ms: Sequence[float] = ()
 
 
-def _parse(stored: str) -> OldItem:
+def _parse(stored: str, *, further_deaths: int = 0) -> OldItem:
     """Parse a record of 0.15.0. Text that somebody has pushed by hand has the number 0."""
     match = _RECORD.fullmatch(stored)
     if match is None:
         return OldItem(0, Record(stored), 0)
     number, due_ms, failures, deaths = map(int, match.groups()[:-1])
+    deaths += further_deaths
     was_claimed = bool(failures or deaths)
     record = Record(match[5], was_claimed=was_claimed, failures=failures, deaths=deaths)
     return OldItem(number, record, min(due_ms, PRIORITY_STEP_MS - 1) or number % UNDATED_MS_MAX)
@@ -128,8 +133,15 @@ class OldItems:
 
     async def adopt_some(self) -> bool:
         """Move some items of each kind; return whether there may be more that can be moved."""
-        movers = self._move_0_14, self._move_unclaimed, self._move_delayed, self._move_failed
-        return any([await _with_fewer_if_refused(move) for move in movers])
+        has_more = False
+        for move in self._move_0_14, self._move_unclaimed, self._move_delayed, self._move_failed:
+            try:
+                has_more |= await _with_fewer_if_refused(move)
+            except MultipaxosError as error:
+                # The worker must go on to the waiting items, because finishing them makes room.
+                if not (is_refusal(error) and await self._read("EXISTS", self._layout.waiting)):
+                    raise
+        return has_more
 
     async def adopt_failed(self) -> None:
         """Move all failed items."""
@@ -142,8 +154,9 @@ class OldItems:
             length, has_lease = await self._read_claim(claim)
             if not has_lease:
                 return await self._move_claim(claim, length, count)
-        if not (count := min(count, await self._read("LLEN", self._waiting))):
+        if not (count := len(await self._read_front(self._waiting, count))):
             return False
+        # Others change both ends of the waiting list, so only a claim can keep the items still.
         claim = f"0:-1:{self._runner.new_id()}"  # To 0.15.0, this is a claim that was given back.
         moves = [("LMOVE", self._waiting, self._claimed(claim), "LEFT", "RIGHT")] * count
         await self._call.transact({}, *moves, ("SADD", self._claims, claim), self._announcement())
@@ -152,14 +165,11 @@ class OldItems:
 
     async def _move_claim(self, claim: str, length: int, count: int) -> bool:
         key = self._claimed(claim)
-        items = [*map(_parse, await self._read("LRANGE", key, "0", str(count - 1)))]
         deaths = int(claim.split(":")[1]) + 1
-        for index, (number, record, due_ms) in enumerate(items):
-            if index and due_ms == int(items[index - 1].time_ms):
-                due_ms = items[index - 1].time_ms + TIE_STEP_MS  # noqa: PLW2901
-            items[index] = OldItem(number, record._replace(deaths=record.deaths + deaths), due_ms)
-        removal: list[Command] = [("LTRIM", key, str(count), "-1")]
-        if length <= count:
+        records = await self._read_front(key, count)
+        items = await self._break_ties([_parse(each, further_deaths=deaths) for each in records])
+        removal: list[Command] = [("LTRIM", key, str(len(items)), "-1")]
+        if length <= len(items):
             removal.append(("SREM", self._claims, claim))
         # A claim's list only shrinks, so the same length means the same items.
         conditions = [
@@ -168,11 +178,28 @@ class OldItems:
         ]
         return await self._move(items, self._place_when_due, removal, conditions)
 
+    async def _break_ties(self, items: Sequence[OldItem]) -> list[OldItem]:
+        """Let each item follow the earlier ones of its millisecond, also those that have moved."""
+        if not items:
+            return []
+        first_ms = items[0].time_ms
+        last_of_first_ms = f"({first_ms + 1}", str(first_ms), "WITHSCORES", "LIMIT", "0", "1"
+        pair = await self._read("ZREVRANGEBYSCORE", self._layout.waiting, *last_of_first_ms)
+        last_times_ms = {first_ms: float(pair[1])} if pair else {}
+        ordered = []
+        for item in items:
+            last_ms = last_times_ms.get(item.time_ms)
+            time_ms = item.time_ms if last_ms is None else last_ms + TIE_STEP_MS
+            last_times_ms[item.time_ms] = time_ms
+            ordered.append(item._replace(time_ms=time_ms))
+        return ordered
+
     async def _move_delayed(self, count: int) -> bool:
         if not (names := await self._read("ZRANGE", self._delayed, "0", str(count - 1))):
             return False
         keys = [f"{self._delayed}/{name}" for name in names]
-        _, records = await self._call.read_all(*(("LINDEX", key, "0") for key in keys))
+        records = await self._read_for_one_write([("LINDEX", key, "0") for key in keys])
+        names, keys = names[: len(records)], keys[: len(records)]
         items = [_parse(stored) for stored in records if stored is not None]
         removal = [("DEL", *keys), ("ZREM", self._delayed, *names)]
         # No name is used twice.
@@ -181,11 +208,13 @@ class OldItems:
 
     async def _move_failed(self, count: int) -> bool:
         pairs = await self._read("ZRANGE", self._failed, "0", str(count - 1), "WITHSCORES")
-        numbers, scores = tuple(pairs[::2]), tuple(pairs[1::2])
-        if not numbers:
+        if not pairs:
             return False
-        keys = [f"{self._failed}/{number}" for number in numbers]
-        failures = zip(await self._read("MGET", *keys), scores, strict=True)
+        keys = [f"{self._failed}/{number}" for number in pairs[::2]]
+        records = await self._read_for_one_write([("GET", key) for key in keys])
+        keys, pairs = keys[: len(records)], tuple(pairs[: 2 * len(records)])
+        numbers, scores = pairs[::2], pairs[1::2]
+        failures = zip(records, scores, strict=True)
         items = [_parse_failed(stored, score) for stored, score in failures if stored is not None]
         removal = [("DEL", *keys), ("ZREM", self._failed, *numbers)]
         conditions = [expect_result(("ZMSCORE", self._failed, *numbers), scores)]
@@ -201,9 +230,12 @@ class OldItems:
             await self._call.transact(bounds, ("DEL", *bounds, f"{self._layout.key}/token"))
             return False
         keys = [*map(self._key_in_0_14, numbers)]
-        texts = zip(numbers, await self._read("MGET", *keys), strict=True)
+        texts = await self._read_for_one_write([("GET", key) for key in keys])
+        numbers, keys = numbers[: len(texts)], keys[: len(texts)]
         items = [
-            OldItem(number, Record(text), number) for number, text in texts if text is not None
+            OldItem(number, Record(text), number)
+            for number, text in zip(numbers, texts, strict=True)
+            if text is not None
         ]
         removal = [("DEL", *keys), ("SET", self._first, str(numbers[-1] + 1))]
         conditions = [expect_result(("EXISTS", *keys), len(keys))]
@@ -230,13 +262,24 @@ class OldItems:
         """Add *items* in one write with their *removal*. Return True, also after a conflict."""
         layout = self._layout
         numbers = await self._unused_numbers(items)
+        places = [place_of(item.time_ms) for item in items]
         additions = (
-            Addition(tuple(layout.add(number, item.record, place_of(item.time_ms))), ())
-            for number, item in zip(numbers, items, strict=True)
+            Addition(tuple(layout.add(number, item.record, place)), ())
+            for number, item, place in zip(numbers, items, places, strict=True)
         )
-        commands = *removal, *merge_additions(additions), self._announcement()
+        announcement = self._announcement()
+        if items and await self._is_far_from_front(places[0]):
+            announcement = layout.announce_new(numbers[0], places[0])  # A full store refuses this.
+        commands = *removal, *merge_additions(additions), announcement
         await self._call.transact({}, *commands, conditions=conditions)
         return True
+
+    async def _is_far_from_front(self, place: Place) -> bool:
+        """Return whether many waiting items come before one at *place*."""
+        if place.key != self._layout.waiting:
+            return False
+        earlier_count: int = await self._read("ZCOUNT", place.key, "-inf", place.score)
+        return earlier_count >= ITEMS_PER_WRITE[0]
 
     async def _unused_numbers(self, items: Sequence[OldItem]) -> list[int]:
         """Return the items' numbers. An item gets a new one if it has none, or if that is taken."""
@@ -265,6 +308,27 @@ class OldItems:
         reads = ("LLEN", self._claimed(claim)), ("EXISTS", self._layout.lease(claim))
         _, (length, has_lease) = await self._call.read_all(*reads)
         return length, bool(has_lease)
+
+    async def _read_front(self, key: str, count: int) -> list[str]:
+        """Return up to *count* records from the front of the list *key*, as fit into a write."""
+        count = min(count, await self._read("LLEN", key))
+        reads = [("LINDEX", key, str(index)) for index in range(count)]
+        return [stored for stored in await self._read_for_one_write(reads) if stored is not None]
+
+    async def _read_for_one_write(self, reads: Sequence[Command]) -> list[str | None]:
+        """Return the results of as many of the first *reads* as fit into a write."""
+        results: list[str | None] = []
+        characters = 0
+        # The sizes are unknown, so each request at most doubles the number of results.
+        while characters < CHARACTERS_PER_WRITE and (
+            part := reads[len(results) :][: len(results) + 1]
+        ):
+            for result in (await self._call.read_all(*part)).result:
+                if results and characters + len(result or "") > CHARACTERS_PER_WRITE:
+                    return results
+                results.append(result)
+                characters += len(result or "")
+        return results
 
     async def _numbers_of_0_14(self) -> range:
         return _between(*await self._read("MGET", self._first, self._last))
