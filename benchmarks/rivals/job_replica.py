@@ -1,5 +1,5 @@
 """
-A replica for ``queue_rates.py``: ``job_replica.py idle|put|work``.
+A replica for ``queue_rates.py``: ``job_replica.py idle|work|put FIRST COUNT|put_many COUNT``.
 
 The variables ``JOBS_SYSTEM``, ``JOBS_QUEUE`` and ``JOBS_THREADS`` describe the run. A job appends
 its number to the file that has the queue's name. Celery's and Dramatiq's workers import this file.
@@ -8,14 +8,13 @@ its number to the file that has the queue's name. Celery's and Dramatiq's worker
 # ruff: noqa: PLC0415 - a replica imports only the system that it measures
 
 import os
-import secrets
 import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from threading import Event, Thread
+from threading import Event
 from typing import Any
 
 SYSTEM = os.environ.get("JOBS_SYSTEM", "")
@@ -23,7 +22,6 @@ QUEUE = os.environ.get("JOBS_QUEUE", "")
 THREADS = int(os.environ.get("JOBS_THREADS", "1"))
 REDIS_URL = os.environ.get("JOBS_REDIS_URL", "")
 TIMEOUT_SECONDS = 60
-IDLE_SECONDS = 0.02
 
 
 def job(number: str) -> None:
@@ -37,18 +35,6 @@ def join_cluster() -> Any:
     from multipaxos import join
 
     return join(timeout_seconds=TIMEOUT_SECONDS)
-
-
-def work_on_bare_lists(store: Any) -> None:
-    """Finish the last jobs and take the next in one write, without a lease or a retry."""
-    taken = f"{QUEUE}/{secrets.token_hex()}"
-    moves = [("LMOVE", QUEUE, taken, "LEFT", "RIGHT")] * THREADS
-    while True:
-        _, *numbers = store.transaction({}, ("DEL", taken), *moves)
-        for number in filter(None, numbers):
-            job(number)
-        if numbers[0] is None:
-            time.sleep(IDLE_SECONDS)
 
 
 def set_up_django(app: str, backend: str, **more_settings: object) -> Callable[[str], object]:
@@ -88,10 +74,6 @@ match SYSTEM:
         queue = Queue(join_cluster(), key=QUEUE)
         put = queue.put
         work = partial(queue.start, lambda item: job(item.text), concurrency=THREADS)
-    case "lists":
-        lists_store = join_cluster()
-        put = partial(lists_store.call, "RPUSH", QUEUE)
-        work = Thread(target=work_on_bare_lists, args=[lists_store]).start
     case "tasks":
         put = set_up_django("multipaxos.django", "multipaxos.django.task_backend.TaskBackend")
         work = partial(manage, "runschedules", f"--concurrency={THREADS}")
@@ -114,21 +96,36 @@ match SYSTEM:
         put = dramatiq.actor(job, actor_name="job", queue_name=QUEUE).send
 
 
-def time_puts(count: int) -> float:
-    """Put the jobs from 0 to *count*, and return the rate of all but the first."""
+def time_puts(first: int, count: int) -> float:
+    """Put the job *first*, and return the rate at which the next *count* jobs are put."""
     if SYSTEM == "tasks-db":
         manage("migrate")
-    put("0")
+    put(str(first))
     with ThreadPoolExecutor(THREADS) as pool:
         began = time.monotonic()
-        list(pool.map(put, map(str, range(1, count + 1))))
+        list(pool.map(put, map(str, range(first + 1, first + count + 1))))
         return count / (time.monotonic() - began)
+
+
+def time_put_many(count: int) -> float:
+    """Return the rate at which one call puts *count* jobs. Delete them afterwards."""
+    put("0")
+    began = time.monotonic()
+    queue.put_many(map(str, range(1, count + 1)))
+    rate = count / (time.monotonic() - began)
+    if queue.length() != count + 1:
+        sys.exit("A job of put_many was lost or doubled.")
+    store = join_cluster()
+    store.call("DEL", *store.keys(f"{QUEUE}/*"))
+    return rate
 
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case ["put", count]:
-            print(time_puts(int(count)))  # noqa: T201 - the benchmark reads it
+        case ["put", first, count]:
+            print(time_puts(int(first), int(count)))  # noqa: T201 - the benchmark reads it
+        case ["put_many", count]:
+            print(time_put_many(int(count)))  # noqa: T201 - the benchmark reads it
         case ["work"]:
             work()
             Event().wait()
