@@ -208,7 +208,7 @@ WINDOWS = _paths("live/platforms/test_windows.py")
 STORM_TESTS = _paths("live/storms")
 COURSE_MISTAKES = _paths("attack/test_hints.py attack/test_lockstep.py")
 MAPS = "tests/chain/test_maps.py"
-DJANGO_TASKS = _paths("live/django/test_tasks.py")
+DJANGO_TASKS = _paths("live/django/test_tasks.py live/releases/test_rolling_tasks.py")
 """These need Django 6, which the oldest Python does not get."""
 ONLY_IN_VENV = _paths("""
     live/joining/test_join_forks.py::test_join_names_the_option_that_uwsgi_needs
