@@ -235,6 +235,20 @@ def test_done_ends_an_item_that_another_worker_has_taken(simulation):
     assert simulation.call("KEYS", "*") == ()
 
 
+def test_give_back_does_not_revive_an_item_that_an_earlier_worker_has_finished(simulation):
+    slow, other = new_queue(simulation, lease_seconds=1), new_queue(simulation)
+    put(simulation, slow, "a")
+    first = take(simulation, slow)
+    slow.store.cut_off_until = simulation.now + 3
+    second = take(simulation, other, 5)
+    simulation.wait(3)
+    simulation.run(slow.store, partial(slow.done, first))
+
+    simulation.run(other.store, partial(other.give_back, second))
+
+    assert drain(simulation, other) == []
+
+
 @pytest.mark.parametrize("key", ["a*b->c", 4051 * "k"], ids=["star", "long"])
 def test_a_queue_works_with_any_key(simulation, key):
     queue = new_queue(simulation, key)

@@ -276,11 +276,12 @@ def raising(simulation, error, **options):
     [
         (Retry(seconds=3), [(1, 0), (1, 3), (1, 6), (1, 9)], "delayed", 0),
         (Retry(timedelta(seconds=3), uses_attempt=True), [(1, 0), (2, 3)], "failed", 2),
+        (Retry(), [(1, 0), (2, 1)], "failed", 2),
         (GiveUp("the hook is gone"), [(1, 0)], "failed", 1),
         (BaseException("a panic"), [(1, 0), (2, 1)], "failed", 2),
         (GeneratorExit(), [(1, 0), (2, 1)], "failed", 2),
     ],
-    ids=["Retry", "Retry with attempts", "GiveUp", "panic", "GeneratorExit"],
+    ids=["Retry", "Retry with attempts", "bare Retry", "GiveUp", "panic", "GeneratorExit"],
 )
 def test_a_jobs_exception_decides_what_follows(simulation, producer, error, seen, state, attempts):
     (number,) = put(simulation, producer, "a")
@@ -292,6 +293,24 @@ def test_a_jobs_exception_decides_what_follows(simulation, producer, error, seen
     assert (runs, found.state, found.attempts) == (seen, state, attempts)
     assert type(error).__name__ in found.error
     assert ("raise error" in (found.traceback or "")) == (state == "failed")
+
+
+async def return_request(_item):
+    return GiveUp()
+
+
+async def raise_in_group(_item):
+    raise ExceptionGroup("a TaskGroup", [GiveUp()])
+
+
+@pytest.mark.parametrize("job", [return_request, lambda _: GiveUp(), raise_in_group])
+def test_a_request_also_counts_if_it_is_returned_or_in_a_group(simulation, producer, job):
+    (number,) = put(simulation, producer, "a")
+
+    new_queue(simulation).start(job)
+    simulation.wait(0.5)
+
+    assert status(simulation, producer, number).state == "failed"
 
 
 def test_a_retry_keeps_its_priority(simulation, producer):
@@ -431,6 +450,21 @@ def test_the_fifth_death_ends_an_item_but_not_its_neighbours(
     ]
 
 
+def test_long_jobs_that_three_deployments_have_cut_still_run_side_by_side(simulation, producer):
+    put(simulation, producer, *(f"sleep 20 {name}" for name in "abc"))
+    for _ in range(3):
+        worker = Worker(simulation, 4, lease_seconds=1)
+        simulation.wait(0.5)
+        worker.program.die()
+        simulation.wait(1.5)
+
+    worker = Worker(simulation, 4)
+    put(simulation, producer, "quick")
+    simulation.wait(0.5)
+
+    assert (len(worker.began), worker.ended) == (4, ["quick"])
+
+
 def test_a_suspect_that_waits_to_run_alone_goes_back_at_stop(simulation, producer):
     _, number = put(simulation, producer, "sleep 2", "suspect")
     simulation.call("SET", f"q/#record/{number}", '{"text": "suspect", "deaths": 4}')
@@ -500,6 +534,19 @@ def test_a_failure_counts_for_nothing_once_another_worker_has_the_item(simulatio
 
     assert status(simulation, producer, number).state == "running"
     assert simulation.run(producer.store, partial(producer.done, item))
+
+
+def test_an_item_that_a_restore_has_returned_to_a_claim_is_not_lost(simulation, producer):
+    number, _ = put(simulation, producer, "a", "sleep 2")
+    worker = Worker(simulation, 2, lease_seconds=1)
+    simulation.wait(0.5)
+    (claim,) = simulation.call("SMEMBERS", "q/#taken")
+    simulation.call("SET", f"q/#record/{number}", '{"text": "a"}')
+    simulation.call("ZADD", f"q/#taken/{claim}", "1", str(number))
+
+    simulation.wait(5)
+
+    assert (worker.ended, keys_of_items(simulation)) == (["a", "sleep 2", "a"], [])
 
 
 def intercept(monkeypatch, program, answer):

@@ -180,7 +180,12 @@ def test_a_full_store_lets_items_be_absorbed_and_cancelled(simulation, queue):
 
 @pytest.mark.parametrize(
     "arguments, message",
-    [({}, "either"), ({"number": 1, "unique": "u"}, "either"), ({"number": "1"}, "is an int")],
+    [
+        ({}, "either"),
+        ({"number": 1, "unique": "u"}, "either"),
+        ({"number": "1"}, "is an int"),
+        ({"unique": "u", "task": "a"}, "what @task has returned"),
+    ],
 )
 def test_an_item_must_be_named_in_one_way(simulation, queue, arguments, message):
     with pytest.raises(TypeError, match=message):

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
+from typing import TypedDict, Unpack
 from unittest.mock import Mock
 
 import pytest
@@ -16,6 +17,7 @@ from multipaxos.recipes import Item, Queue
 from multipaxos.recipes.queueing import outcomes
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
+COUNTED = []
 
 
 @dataclass
@@ -123,7 +125,7 @@ def test_a_name_survives_a_rename_and_a_new_parameter_gets_its_default(simulatio
     assert calls == [(17, False)]
 
 
-def test_an_argument_that_the_worker_does_not_know_fails_the_attempt(simulation, jobs):
+def test_an_argument_that_the_worker_does_not_know_uses_up_no_attempt(simulation, jobs):
     number = put_call(
         simulation, jobs, jobs.task(lambda order, gift: (order, gift), name="a"), 17, True
     )
@@ -133,7 +135,25 @@ def test_an_argument_that_the_worker_does_not_know_fails_the_attempt(simulation,
     older.start()
     simulation.wait(0.5)
 
-    assert status(simulation, jobs, number).error.endswith("has no parameter 'gift'")
+    found = status(simulation, jobs, number)
+    assert (found.attempts, found.error.endswith("has no parameter 'gift' here")) == (0, True)
+
+
+class Scope(TypedDict, total=False):
+    since: datetime
+
+
+def count(prefix: str, hook: Hook, **scope: Unpack[Scope]) -> "Missing":  # noqa: F821
+    COUNTED.append((prefix, hook, scope))
+
+
+def test_a_partial_with_typed_keywords_and_an_undefined_result(simulation, jobs):
+    put_call(simulation, jobs, jobs.task(partial(count, "a"), name="count"), Hook("b"), since=NOW)
+
+    jobs.start()
+    simulation.wait(0.5)
+
+    assert COUNTED.pop() == ("a", Hook("b"), {"since": NOW})
 
 
 def test_an_unknown_task_waits_for_a_worker_that_knows_it(simulation, jobs, caplog):
@@ -189,6 +209,10 @@ def undefined(hook: "Missing"): ...  # noqa: F821
         (lambda jobs: jobs.task(print, attempts=0), ValueError, "attempts must be"),
         (lambda jobs: jobs.task(wants_item).put(1), TypeError, "pass takes_item=True"),
         (lambda jobs: jobs.task(undefined).put(1), TypeError, "'Missing' is not defined"),
+        (lambda jobs: jobs.task(count).put("a", Hook("b"), priority=1), TypeError, r"using\(prio"),
+        (lambda jobs: jobs.put(jobs.task(count)), TypeError, r"as in count.put\("),
+        (lambda jobs: jobs.task(print, retry_seconds=-1), ValueError, "retry_seconds must be"),
+        (lambda jobs: jobs.task(print).using(unique=""), ValueError, "1 to 1000 characters"),
         (lambda jobs: jobs.task(print).using(unique=17), TypeError, "unique must be a string"),
         (lambda jobs: jobs.task(print).using(unique=1001 * "x"), ValueError, "1000 characters"),
         (lambda jobs: jobs.task(print).put_many([1]), TypeError, "a tuple of arguments"),

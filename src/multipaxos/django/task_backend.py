@@ -7,6 +7,7 @@ This module must not be named ``tasks``: Celery imports that module of each app,
 from functools import cached_property
 from typing import Any
 
+from asgiref.sync import sync_to_async
 from django.tasks import Task, TaskResult
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import TaskResultDoesNotExist
@@ -62,6 +63,10 @@ class TaskBackend(BaseTaskBackend):
             return self._queues[target.queue_name].cancel_unique(target.module_path, unique)
         result_id = str(target.id if isinstance(target, TaskResult) else target)
         return is_result_id(result_id) and any(queue.cancel(int(result_id)) for queue in queues)
+
+    async def acancel(self, target: str | TaskResult | Task) -> bool:
+        """:meth:`cancel` for async code."""
+        return await sync_to_async(self.cancel)(target)
 
     @async_unsafe  # type: ignore[untyped-decorator]
     def run_queued(self) -> list[TaskResult]:

@@ -228,11 +228,11 @@ def test_priorities_unique_texts_and_cancelling(project):
     project.run("""
 once = add.using(unique="u")
 low, first, cancelled = add.using(priority=-1).enqueue(1), once.enqueue(2), add.enqueue(3)
-assert once.enqueue(4).id == store.atomic(lambda: once.enqueue(5).id)() == first.id
+assert once.enqueue(4) == first and store.atomic(lambda: once.enqueue(5).id)() == first.id
 with transaction.atomic():
     absorbed = once.enqueue(6)
 high, other = add.using(priority=100).enqueue(7), add.using(unique="v").enqueue(8)
-assert backend.cancel(cancelled.id) and backend.cancel(add.using(unique="v"))
+assert asyncio.run(backend.acancel(cancelled.id)) and backend.cancel(add.using(unique="v"))
 
 assert [result.return_value for result in backend.run_queued()] == [7, 2, 1]
 assert (add.get_result(high.id).task.priority, add.get_result(first.id).task) == (100, once)

@@ -191,6 +191,18 @@ def test_uvicorn_closes_the_application_only_after_the_jobs(machine):
     assert site.server.printed.index("end of slow") < site.server.printed.index("lifespan.shutdown")
 
 
+def test_uvicorn_waits_for_a_job_only_until_its_timeout(machine):
+    site = Site(machine, "-m uvicorn --port PORT --timeout-graceful-shutdown 1 app:asgi")
+    site.post("/slow")
+    site.server.wait_for("slow runs")
+
+    site.server.process.terminate()
+
+    site.server.wait_for("lifespan.shutdown")
+    poll_until(site.server.process.poll)
+    assert "end of slow" not in site.server.printed
+
+
 def test_a_program_that_goes_on_after_uvicorn_keeps_its_workers(machine):
     script = "import app, time, uvicorn; uvicorn.run(app.asgi, port=PORT, limit_max_requests=1)"
     site = Site(machine, f"{script}; app.jobs.put('later'); time.sleep(999)")

@@ -77,6 +77,8 @@ class TaskQueue(Queue):
             store.outage.raise_if_out()
             if not after_sql_commit(partial(self._add_after_commit, item, message, signal)):
                 number = self._add_and_signal(item, signal)
+                if number != item.number and (absorbing := self.find_result(str(number))):
+                    return absorbing
         return result if number == item.number else replace(result, id=str(number))
 
     def _new_task_item(self, message: Message) -> NewItem:

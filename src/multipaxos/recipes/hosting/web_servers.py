@@ -205,9 +205,19 @@ def _retire_after_jobs(worker: Any) -> None:
 # -- uvicorn ---------------------------------------------------------------------------------------
 
 
-def _end_with_uvicorn(server_class: Any) -> None:
+async def _await_jobs(server: Any) -> None:
+    """Wait for the running jobs, for as long as uvicorn's *server* would wait for requests."""
     import asyncio  # noqa: PLC0415 - blocking programs need not import it
 
+    try:
+        async with asyncio.timeout(server.config.timeout_graceful_shutdown):
+            while not (REGISTRY.has_ended() or server.force_exit):  # noqa: ASYNC110 - a signal sets it
+                await asyncio.sleep(POLL_SECONDS)
+    except TimeoutError:
+        REGISTRY.abandon()
+
+
+def _end_with_uvicorn(server_class: Any) -> None:
     on_tick = server_class.on_tick
     shut_down = server_class.shutdown
 
@@ -226,8 +236,7 @@ def _end_with_uvicorn(server_class: Any) -> None:
         close_application = server.lifespan.shutdown
 
         async def await_jobs_and_close() -> None:
-            while not (REGISTRY.has_ended() or server.force_exit):  # noqa: ASYNC110 - a signal sets it
-                await asyncio.sleep(POLL_SECONDS)
+            await _await_jobs(server)
             if not server.force_exit:
                 await close_application()
 

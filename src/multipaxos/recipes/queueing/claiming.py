@@ -25,12 +25,13 @@ CLAIM_ITEMS_MAX = 256
 PROMOTIONS_MAX = 512
 """The most delayed items that one write promotes."""
 SURVEY_INTERVAL_SECONDS = 1.0
-SUSPECT_DEATHS = 2
+SUSPECT_DEATHS = 4
 """
 After this many deaths of its worker, an item is a suspect, which a worker runs alone.
 
 An abandoned claim does not say which of its jobs has killed the worker, so it counts no further
 deaths. The worker counts one before it starts a suspect, and takes it back if it survives.
+Running alone holds up other jobs, and deployments also kill workers, so it comes as late as it can.
 """
 
 

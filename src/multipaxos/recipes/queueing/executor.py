@@ -126,7 +126,7 @@ class JobExecutor:
                 error = TimeoutError(f"the job has reached its time limit of {seconds:g} seconds")
                 error.add_note(f"The job was here:\n{run.format_stack()}")
                 self._leave_behind(run)
-                self._end(run, judge(error, run.record, run.job.limits))
+                self._end(run, judge(error, run.record, run.job.limits, self._now_ms()))
 
     def leave_threads_behind(self) -> list[Run]:
         """Wait no longer for the jobs that run in threads. Return their runs, without endings."""
@@ -219,7 +219,7 @@ class JobExecutor:
                 leave_event=leave_event,
             )
         except self._worker.job_errors as error:
-            return judge(_without_own_frames(error), run.record, run.job.limits)
+            return judge(_without_own_frames(error), run.record, run.job.limits, self._now_ms())
         return Outcome(Verdict.DONE, run.record)
 
     def _end(self, run: Run, outcome: Outcome) -> None:

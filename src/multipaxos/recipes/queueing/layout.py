@@ -4,7 +4,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from hashlib import blake2b
-from itertools import chain
 from math import floor
 from typing import NamedTuple
 
@@ -156,13 +155,12 @@ class QueueLayout:
         return commands
 
     def keep(self, items: Sequence[tuple[str, Record, Place]]) -> list[Command]:
-        """Return the commands that give each item, which was claimed, its record and its place."""
-        pairs = [
-            (self.record(number), record._replace(was_claimed=True).serialized)
+        """Return the commands that give claimed items their places, and update their records."""
+        writes = [
+            ("SET", self.record(number), record._replace(was_claimed=True).serialized, "XX")
             for number, record, _ in items
         ]
-        places = ((number, place) for number, _, place in items)
-        return [("MSET", *chain.from_iterable(pairs)), *self.put_in_places(places)]
+        return [*writes, *self.put_in_places((number, place) for number, _, place in items)]
 
     def put_in_places(self, places: Iterable[tuple[str, Place]]) -> list[Command]:
         """Return the commands that add numbers to their places, one command for each sorted set."""

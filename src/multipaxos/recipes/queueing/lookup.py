@@ -66,7 +66,9 @@ async def find_by_unique(
     found = {task: int(number) for task, number in zip(tasks, numbers, strict=True) if number}
     if len(found) > 1:
         names = " and ".join(map(repr, found))
-        raise ValueError(f"the tasks {names} have items with unique={unique!r}: also pass task=")
+        raise ValueError(
+            f"the tasks {names} have items with unique={unique!r}: also pass task=, or use a number"
+        )
     return next(iter(found.values()), None)
 
 

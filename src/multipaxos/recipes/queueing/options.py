@@ -26,6 +26,14 @@ def to_seconds(name: str, duration: object) -> float:
     return seconds
 
 
+def to_pause(duration: Duration) -> float:
+    """Return the option ``retry_seconds`` in seconds."""
+    seconds = to_seconds("retry_seconds", duration)
+    if seconds < 0:
+        raise ValueError(f"retry_seconds must be 0 or more, not {duration!r}")
+    return seconds
+
+
 def to_time_limit(duration: Duration | None) -> float:
     """Return a time limit in seconds, which is infinite for None."""
     if duration is None:
@@ -37,11 +45,11 @@ def to_time_limit(duration: Duration | None) -> float:
 
 
 def check_name(name: str, text: object) -> None:
-    """Raise TypeError or ValueError unless the argument *name* is a string that is not too long."""
+    """Raise TypeError or ValueError unless the argument *name* is a string of a fitting length."""
     if not isinstance(text, str):
-        raise TypeError(f"{name} must be a string, such as 'order 17', not {text!r}")
-    if len(text) > NAME_CHARACTERS_MAX:
-        raise ValueError(f"{name} can have {NAME_CHARACTERS_MAX} characters, not {len(text)}")
+        raise TypeError(f"{name} must be a string, not {text!r}")
+    if not 0 < len(text) <= NAME_CHARACTERS_MAX:
+        raise ValueError(f"{name} must have 1 to {NAME_CHARACTERS_MAX} characters, not {len(text)}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -26,16 +26,21 @@ TRACEBACK_CHARACTERS_MAX = 16_000
 
 
 class Retry(Exception):  # noqa: N818 - a request, not an error
-    """Raise this in a job to run it again after *seconds*. By default it uses up no attempt."""
+    """
+    Raise this in a job to run it again after *seconds*. By default that uses up no attempt.
 
-    def __init__(self, seconds: Duration, uses_attempt: bool = False) -> None:  # noqa: FBT001, FBT002 - a copy passes both by position
+    Without *seconds*, it uses up an attempt and gets the usual pause, like any other error.
+    """
+
+    def __init__(self, seconds: Duration | None = None, uses_attempt: bool = False) -> None:  # noqa: FBT001, FBT002 - a copy passes both by position
         super().__init__(seconds, uses_attempt)
-        self.seconds = max(0, to_seconds("seconds", seconds))
-        self.uses_attempt = uses_attempt
+        self.seconds = None if seconds is None else max(0, to_seconds("seconds", seconds))
+        self.uses_attempt = uses_attempt or seconds is None
 
     @override
     def __str__(self) -> str:
-        return f"the job has asked to run again in {self.seconds:g} seconds"
+        when = "" if self.seconds is None else f" in {self.seconds:g} seconds"
+        return f"the job has asked to run again{when}"
 
 
 class GiveUp(Exception):  # noqa: N818 - a request, not an error
@@ -85,18 +90,31 @@ class Outcome(NamedTuple):
     pause_seconds: float = 0
 
 
-def judge(error: BaseException, record: Record, limits: Limits) -> Outcome:
+def judge(error: BaseException, record: Record, limits: Limits, now_ms: int) -> Outcome:
     """Return the outcome of a job that has raised *error*."""
     if is_caused_by_exit(error):
         return Outcome(Verdict.PUT_BACK, record)
+    if isinstance(error, CannotStartError):
+        return postpone(error, record, now_ms)
+    request = _only_leaf(error)
+    if isinstance(request, Retry | GiveUp):
+        error = request
     record = record._replace(postponed_since_ms=None)
-    if isinstance(error, Retry) and not error.uses_attempt:
-        return _retry(error, record._replace(deaths=0), error.seconds)
-    record = record._replace(failures=record.failures + 1)
-    if isinstance(error, GiveUp) or record.failures >= limits.attempts:
-        return fail(error, record)
-    seconds = error.seconds if isinstance(error, Retry) else limits.pause_after(record.failures)
+    if not isinstance(error, Retry) or error.uses_attempt:
+        record = record._replace(failures=record.failures + 1)
+        if isinstance(error, GiveUp) or record.failures >= limits.attempts:
+            return fail(error, record)
+    seconds = error.seconds if isinstance(error, Retry) else None
+    if seconds is None:
+        seconds = limits.pause_after(record.failures)
     return _retry(error, record._replace(deaths=0), seconds)
+
+
+def _only_leaf(error: BaseException) -> BaseException:
+    """Return the exception that *error* wraps, if it is a group of one, as from a TaskGroup."""
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    return error
 
 
 def postpone(error: BaseException, record: Record, now_ms: int) -> Outcome:

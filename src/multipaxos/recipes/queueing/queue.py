@@ -39,6 +39,7 @@ from multipaxos.recipes.queueing.options import (
     Duration,
     PutOptions,
     check_name,
+    to_pause,
     to_seconds,
     to_time_limit,
 )
@@ -63,6 +64,18 @@ AnyTask = Task[..., Any, Any, Any]
 KNOWN_KEYS_MAX = 100
 known_keys: set[str] = set()
 """The keys of the first queues that this process has made. Django's admin page shows these."""
+
+
+def _to_attempts(attempts: int) -> int:
+    check_count("attempts", attempts)
+    return attempts
+
+
+_LIMIT_CONVERTERS: dict[str, Callable[[Any], Any]] = {
+    "attempts": _to_attempts,
+    "retry_seconds": to_pause,
+    "time_limit_seconds": to_time_limit,
+}
 
 
 class _Decorator(Protocol[N_co, M_co]):
@@ -107,13 +120,11 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
             raise ValueError(f"a queue's key can have {QUEUE_KEY_CHARACTERS_MAX} characters")
         if len(known_keys) < KNOWN_KEYS_MAX:
             known_keys.add(self.key)
-        check_count("attempts", attempts)
-        retry_seconds = to_seconds("retry_seconds", retry_seconds)
-        if retry_seconds < 0:
-            raise ValueError(f"retry_seconds must be 0 or more, not {retry_seconds!r}")
         self.layout = QueueLayout(self.key)
         self._codec = None if type is None else TypedCodec(type)
-        self._limits = Limits(attempts, retry_seconds, to_time_limit(time_limit_seconds))
+        self._limits = Limits(
+            _to_attempts(attempts), to_pause(retry_seconds), to_time_limit(time_limit_seconds)
+        )
         self._tasks: dict[str, AnyTask] = {}
         make_source = partial(NumberSource, self.runner, self._number_limit)
         self._numbers = self.runner.shared_object((NumberSource, self._number_limit), make_source)
@@ -161,12 +172,10 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
         assert name is not None, "it was checked"
         if (other := self._tasks.get(name)) and not other.is_redefined_by(function):
             raise ValueError(f"{self.description} has a task {name!r} already: pass another name=")
-        if unknown := limits.keys() - {"attempts", "time_limit_seconds"}:
+        if unknown := limits.keys() - _LIMIT_CONVERTERS.keys():
             raise TypeError(f"a task has no option {min(unknown)!r}")
-        if "time_limit_seconds" in limits:
-            limits["time_limit_seconds"] = to_time_limit(limits["time_limit_seconds"])
-        own_limits = replace(self._limits, **limits)
-        check_count("attempts", own_limits.attempts)
+        changes = {option: _LIMIT_CONVERTERS[option](value) for option, value in limits.items()}
+        own_limits = replace(self._limits, **changes)
         options = PutOptions(priority=priority)
         task: AnyTask = Task(
             function,
@@ -220,6 +229,10 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
         return cast("M_co", self._put([*map(self._encode, texts)], None, options, list))
 
     def _encode(self, value: Any) -> str:
+        if isinstance(value, Task):
+            raise TypeError(
+                f"to add a call of a task, use its own put, as in {value.name}.put(...)"
+            )
         if self._codec is not None:
             return self._codec.encode(self.key, value)
         (text,) = to_strings([value])
@@ -280,7 +293,7 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
     # -- finding -----------------------------------------------------------------------------------
 
     async def _find_number(
-        self, number: int | None, unique: str | None, task: AnyTask | None, call: RecipeCall
+        self, number: int | None, unique: str | None, task: object, call: RecipeCall
     ) -> int | None:
         if (number is None) == (unique is None):
             raise TypeError("pass either an item's number or unique=")
@@ -291,6 +304,8 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
                 )
             return number
         check_name("unique", unique)
+        if not isinstance(task, Task | None):
+            raise TypeError(f"task must be what @task has returned, not {task!r}")
         names = [None, *self._tasks] if task is None else [task.name]
         return await lookup.find_by_unique(self.layout, names, unique, call)
 

@@ -2,10 +2,11 @@
 
 import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from inspect import iscoroutine
+from itertools import takewhile
 from math import ceil
-from traceback import StackSummary, format_stack
+from traceback import StackSummary, walk_stack
 from types import FrameType
 from typing import Any, NamedTuple, Protocol
 
@@ -15,7 +16,7 @@ from multipaxos.recipes.execution.limiter import EventLike
 from multipaxos.recipes.leasing.leases import LeaseSet, OnLost
 from multipaxos.recipes.queueing.item import Item
 from multipaxos.recipes.queueing.layout import Place, QueueLayout
-from multipaxos.recipes.queueing.outcomes import Limits, Outcome, Verdict
+from multipaxos.recipes.queueing.outcomes import GiveUp, Limits, Outcome, Retry, Verdict
 from multipaxos.recipes.queueing.records import Entry, Record
 from multipaxos.recipes.queueing.settling import Claim, Ending, put_back
 from multipaxos.recipes.queueing.slots import Slot
@@ -77,8 +78,10 @@ class Run:
         self._thread_id = threading.get_ident()
         try:
             result = self.job.function(self.item)
-            self._coroutine = result if iscoroutine(result) else None
-            return result
+            if not iscoroutine(result):
+                return _raise_if_request(result)
+            self._coroutine = result
+            return _await_and_raise_if_request(result)
         finally:
             self._thread_id = None
 
@@ -94,9 +97,13 @@ class Run:
 
     def format_stack(self) -> str:
         """Return where the job is now, in the form of a traceback."""
+        frames = [*_awaiting_frames(self._coroutine)]
         if frame := sys._current_frames().get(self._thread_id or 0):  # noqa: SLF001 - documented
-            return "".join(format_stack(frame))
-        return "".join(StackSummary.extract(_awaiting_frames(self._coroutine)).format())
+            in_job = takewhile(
+                lambda each: each[0].f_code is not Run.call.__code__, walk_stack(frame)
+            )
+            frames = [*in_job][::-1]
+        return "".join(StackSummary.extract(frames).format())
 
     def ending(self, outcome: Outcome, queue: WorkerQueue, now_ms: int) -> Ending:
         """Log *outcome*, and return the ending that records it."""
@@ -145,6 +152,17 @@ async def read_text(
         return record.text
     text: str | None = (await call.execute("GET", layout.long_text(number))).result
     return text
+
+
+def _raise_if_request(result: object) -> object:
+    """Return a job's *result*. A job that returns Retry or GiveUp means to raise it."""
+    if isinstance(result, Retry | GiveUp):
+        raise result
+    return result
+
+
+async def _await_and_raise_if_request(coroutine: Awaitable[object]) -> None:
+    _raise_if_request(await coroutine)
 
 
 def _awaiting_frames(coroutine: Any) -> Iterator[tuple[FrameType, int]]:

@@ -1,9 +1,10 @@
 """
 Takes items out of their claims, many with one write. Each item is either done, or is kept.
 
-An item that is done is deleted without any condition. So the first run that succeeds ends it, even
-if another worker has it by then. An item is kept only if its claim still has it, and it is not
-done. Neither depends on the claim's lease, and a write whose outcome is unknown can be repeated.
+An item that is done is deleted wherever it is. So the first run that succeeds ends it, even if
+another worker has it by then. An item is kept only if its claim still has it, and it is not done. A
+claim ends only with its last item. None of this depends on the claim's lease, and a write whose
+outcome is unknown can be repeated.
 """
 
 from collections import defaultdict
@@ -26,7 +27,7 @@ class Claim:
     name: str
     lease: HeldLease
     entries: dict[str, Entry]
-    """The items that it still has, as far as its holder knows, by number. None is ever added."""
+    """The items that it still has, as far as its holder knows, by number."""
 
 
 class Ending(NamedTuple):
@@ -90,6 +91,7 @@ class Settlement:
         numbers = [each.entry.number for each in endings]
         if claim.entries.keys() <= set(numbers):
             self.ended_claims.append(claim)
+            self.conditions.append(expect_result(("ZCARD", key), len(claim.entries)))
             self.moves += self._layout.end_claim(claim.name)
         else:
             self.moves.append(("ZREM", key, *numbers))
@@ -106,7 +108,8 @@ async def drop_overtaken(
     """After a condition has failed, learn which items have left their claims, or are done."""
     for claim in dict.fromkeys(each.claim for each in endings):
         _, numbers = await call.execute("ZRANGE", layout.claimed(claim.name), "0", "-1")
-        claim.entries = {number: claim.entries[number] for number in numbers}
+        # After a restore, the claim may have items again that had left it. It is then abandoned.
+        claim.entries = {n: claim.entries.get(n, Entry(n, "", None)) for n in numbers}
     _, exist = await call.read_all(*(("EXISTS", layout.record(e.entry.number)) for e in endings))
     return [
         ending if exists or not ending.kept else Ending(ending.claim, ending.entry)

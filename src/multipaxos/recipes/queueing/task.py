@@ -30,12 +30,13 @@ class TaskOptions(TypedDict, total=False):
     """
     The options of ``Queue.task``.
 
-    Items refer to a task by its *name* (default: the function's). *attempts* and
-    *time_limit_seconds* replace those of the queue. *priority* is the default for its items.
+    Items refer to a task by its *name* (default: the function's). *attempts*, *retry_seconds*
+    and *time_limit_seconds* replace those of the queue. *priority* is the default for its items.
     """
 
     name: str
     attempts: int
+    retry_seconds: Duration
     time_limit_seconds: Duration | None
     priority: int
 

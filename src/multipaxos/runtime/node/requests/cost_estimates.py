@@ -68,7 +68,7 @@ The commands that may take more processor time as the state grows.
 
 EXPECT, which states a condition for a transaction, is included because it may wrap such a command.
 """
-_SHORT_READS = frozenset({"EXISTS", "ZSCORE", "ZMSCORE"})
+_SHORT_READS = frozenset({"EXISTS", "ZCARD", "ZSCORE", "ZMSCORE"})
 """Cheap reads with short results. An EXPECT that wraps one of them is cheap too."""
 _POSSIBLY_COSTLY = _CPU_HEAVY | _COLLECTION_COMMANDS
 _POSSIBLY_COSTLY_AT_FOLLOWER = _POSSIBLY_COSTLY | _STRING_READS
