@@ -4,6 +4,7 @@ from bisect import bisect_left
 from collections.abc import Callable
 from itertools import chain, pairwise
 from math import inf
+from typing import Any
 
 from multipaxos.chain.links import Updates
 from multipaxos.client.watching import Change
@@ -31,6 +32,8 @@ class SimulatedChangeFeed:
         """All changes so far. A change with the flag ``missed`` marks a restore or a recovery."""
         self.listeners: dict[Callable[[], None], None] = {}
         """The functions to call at the next change, as an ordered set."""
+        self.observers: list[Callable[[State, State, list[str]], None]] = []
+        """The functions to call with the states before and after a write, and its changed keys."""
         self.chain_replaced_at = -inf
         """The virtual time of the last restore or recovery."""
         self.erased_at = -inf
@@ -48,6 +51,11 @@ class SimulatedChangeFeed:
     def string_values(self) -> dict[str, str | None]:
         """The value of each key after the newest committed entry of the replicated log."""
         return _string_values(self.state)
+
+    def read(self, state: State, *command: str) -> Any:
+        """Return the result of the read *command* in *state*, as if no key had expired."""
+        _, result = self.cluster.invariants.applied.model.machine.at(0).apply(state, command)
+        return result
 
     def first_change_index(self, link: int) -> int:
         """Return the index in :attr:`changes` of the first change from log entry *link* onward."""
@@ -89,9 +97,10 @@ class SimulatedChangeFeed:
             return
         before = _string_values(old)
         after = _string_values(new)
-        keys = sorted(before.keys() | after.keys())
-        changed: list[tuple[str | None, State]]
-        changed = [(key, after.get(key)) for key in keys if before.get(key) != after.get(key)]
+        keys = sorted(key for key in before | after if before.get(key) != after.get(key))
+        for observe in self.observers:
+            observe(old, new, keys)
+        changed: list[tuple[str | None, State]] = [(key, after.get(key)) for key in keys]
         for command in chain.from_iterable(map(commands_of, commands)):
             if command[0] in ("RELEASE", "UNLOCK"):
                 # Our commands that release a lock also notify the next waiter through its watch.

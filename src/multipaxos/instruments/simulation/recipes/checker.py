@@ -51,7 +51,7 @@ The guarantee that programs see the right data and lose none. It has three parts
 
 - Reads see all acknowledged writes.
 - A program's cached copy of configuration keys eventually matches the store.
-- Every queue item is processed.
+- Every queue item is processed, unless it is cancelled.
 """
 EVERY_PERIOD = "EveryPeriod"
 """
@@ -65,6 +65,27 @@ ATOMICITY = "Atomicity"
 The guarantee that an atomic function (a client-side transaction) sees no partial effects, and sees
 all calls acknowledged before it began. A call takes effect at most once, and never if it failed.
 That includes the items that it puts into a queue.
+"""
+UNIQUE_ITEMS = "UniqueItems"
+"""
+The guarantee that a queue's unique texts neither miss a change nor let items pile up.
+
+The item whose number a put returns starts after that put began, unless it is cancelled or erased.
+Two items that have never been claimed never have the same unique text.
+"""
+CANCELLATION = "Cancellation"
+"""The guarantee that no attempt at a queue's item starts after ``cancel`` has returned True."""
+PRIORITY_ORDER = "PriorityOrder"
+"""
+The guarantee that a claim leaves no item waiting that should start before one of its own.
+
+An item should start first if it has a higher priority, or the same priority and was due earlier.
+"""
+CLAIMS_AHEAD = "ClaimsAhead"
+"""
+The guarantee that a claimed item which has not started loses neither an attempt nor its place.
+
+Without faults, it starts or goes back within TOLERATED_DELAY_SECONDS.
 """
 NO_LEFTOVERS = "NoLeftovers"
 """The guarantee that a resource which nobody holds or waits for leaves no key behind."""

@@ -13,6 +13,7 @@ from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes import checker
 from multipaxos.instruments.simulation.recipes.transfers import SimulatedRunner
 from multipaxos.machines.state_machine import Command
+from multipaxos.objects.atomic.attempt import running_attempt
 from multipaxos.objects.atomic.call import AtomicCall
 from multipaxos.objects.atomic.runner import CommitBatch
 from multipaxos.objects.listings import Send
@@ -33,8 +34,10 @@ from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet
 from multipaxos.recipes.leasing.session_leases import SessionLeaseSet
 from multipaxos.recipes.leasing.wait_queue import Blocked, QueuedWaiter
 from multipaxos.recipes.locking.lock_handoff import HandoffWaiter
+from multipaxos.recipes.queueing.layout import Place, QueueLayout, due_ms_of
 from multipaxos.recipes.queueing.putting import NewItem
 from multipaxos.recipes.queueing.running import Job
+from multipaxos.recipes.queueing.worker import QueueWorker
 
 
 class WaiterShortensLease(AsyncLock):
@@ -314,6 +317,57 @@ class FinishedAtStart(AsyncQueue):
         return super().plain_job(remove_and_run)
 
 
+class ClaimedItemAbsorbs(AsyncQueue):
+    """Bug: a unique item absorbs a put even while its job runs, so the job misses a change."""
+
+    @override
+    def _add_in_attempt(self, items: Sequence[NewItem]) -> list[int]:
+        attempt = running_attempt()
+        unique_item = items[0].addition.unique_item
+        if attempt and unique_item:
+            key, _ = unique_item
+            if number := attempt.look_up_in_queue(("LINDEX", key, "-1")):
+                return [int(number)]
+        return super()._add_in_attempt(items)
+
+
+class CancelsClaimedItem(AsyncQueue):
+    """Bug: ``cancel`` also removes an item that a worker has claimed, and is about to start."""
+
+    @override
+    async def cancel(self, number: int | None = None, **options: Any) -> bool:
+        if await super().cancel(number, **options):
+            return True
+        if number is None:
+            return False
+        with self._new_call() as call:
+            return bool((await call.execute("DEL", self.layout.record(number))).result)
+
+
+class DelayLosesPriority(AsyncQueue):
+    """Bug: a delayed item has the priority 0 once it is due."""
+
+    class ForgetfulLayout(QueueLayout):
+        """Ignores the priority in the score of a delayed item."""
+
+        @override
+        def place_after_promotion(self, delayed_score: str) -> Place:
+            return self.place_when_due(0, due_ms_of(delayed_score))
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.layout = self.ForgetfulLayout(self.key)
+
+
+class KeepsClaimsAhead(AsyncQueue):
+    """Bug: a worker keeps the items that it has claimed ahead, however long its jobs take."""
+
+    @override
+    async def _work_or_wait(self, worker: QueueWorker) -> None:
+        worker._claimed_at = self.runner.now()  # noqa: SLF001 - so that no claim seems old
+        await super()._work_or_wait(worker)
+
+
 @dataclass(frozen=True)
 class RecipeBug:
     """
@@ -354,4 +408,8 @@ RECIPE_BUGS: Mapping[str, RecipeBug] = {
     "rerun-after-silence": RecipeBug(RerunAfterTimeout, "transfers", checker.ATOMICITY),
     "put-outside-commit": RecipeBug(PutOutsideCommit, "queue", checker.ATOMICITY),
     "finished-at-start": RecipeBug(FinishedAtStart, "queue", checker.CORRECT_DATA),
+    "claimed-item-absorbs": RecipeBug(ClaimedItemAbsorbs, "queue", checker.UNIQUE_ITEMS),
+    "cancels-claimed-item": RecipeBug(CancelsClaimedItem, "queue", checker.CANCELLATION),
+    "delay-loses-priority": RecipeBug(DelayLosesPriority, "queue", checker.PRIORITY_ORDER),
+    "keeps-claims-ahead": RecipeBug(KeepsClaimsAhead, "queue", checker.CLAIMS_AHEAD),
 }

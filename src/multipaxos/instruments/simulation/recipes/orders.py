@@ -1,97 +1,123 @@
 """
-A simulated shop, which commits each order together with its job in a queue.
+A simulated shop, which puts items into a queue, and cancels some of them.
 
-The job's text is the order's id. Each stored order must get its job, and no other order may.
+It also commits each order together with its job, whose text is the order's id. Each stored order
+must get its job, and no other order may.
 """
 
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict
 from typing import Any
 
 from multipaxos.client.errors import ClientError
-from multipaxos.instruments.simulation.recipes.checker import ATOMICITY, EXCLUSION, RecipeChecker
-from multipaxos.instruments.simulation.recipes.programs import ClientProgram
+from multipaxos.errors import MultipaxosError
+from multipaxos.instruments.simulation.recipes.queue_checker import ORDERS_PREFIX, QueueChecker
 from multipaxos.instruments.simulation.recipes.transfers import SimulatedStore
+from multipaxos.machines.state_machine import Command
 from multipaxos.objects.replicated_dict import ReplicatedDict
-from multipaxos.recipes import Item
-from multipaxos.recipes.queueing.layout import QueueLayout
-from multipaxos.recipes.queueing.records import Record
+from multipaxos.recipes.queueing.options import PutOptions, to_seconds
 
-QUEUE = QueueLayout("queue")
-ORDERS_PREFIX = "orders/"
 COUNT_NAME = "count"
+DELAYS_SECONDS = (0, 0, 1.5)
+PRIORITIES = (-100, 0, 0, 1, 100)
+TASK_UNIQUE_TEXT = "for the task"
+UNIQUE_TEXTS = ("plain", TASK_UNIQUE_TEXT)
+BURST_ITEMS = 12
 
 
 class SoldOutError(Exception):
     """An order is refused after its job was put."""
 
 
-@dataclass
-class ItemHistory:
-    """What has happened to the items of the queue, by their texts."""
-
-    put_at: dict[str, float] = field(default_factory=dict)
-    """The acknowledged items, with the virtual time at which each put began."""
-    ordered_at: dict[str, float] = field(default_factory=dict)
-    """The same for all orders, whatever their outcome."""
-    processed_by: dict[str, ClientProgram] = field(default_factory=dict)
-    """The items that a worker has finished."""
-    numbers: dict[str, int] = field(default_factory=dict)
-    """The numbers of the items that a worker has got."""
-
-    def check_start(self, checker: RecipeChecker, item: Item) -> None:
-        """Fail if no worker should get *item* now."""
-        feed = checker.feed
-        text = item.text
-        if self.numbers.setdefault(text, item.number) != item.number:
-            checker.fail(ATOMICITY, f"the item {text} was put twice")
-        is_order = self.ordered_at.get(text, feed.erased_at) > feed.erased_at
-        if is_order and ORDERS_PREFIX + text not in feed.state:
-            checker.fail(ATOMICITY, f"the order {text} has a job, but was never committed")
-        earlier = self.processed_by.get(text)
-        if earlier and not earlier.is_dead and self.put_at.get(text, 0) >= checker.fault_free_from:
-            checker.fail(EXCLUSION, f"the item {text} is repeated without any failure")
-
-    def unprocessed(self, checker: RecipeChecker) -> list[str]:
-        """Return the acknowledged items and the stored orders that have neither run nor failed."""
-        feed = checker.feed
-        # A restore, a recovery or FLUSHDB may have erased older items, but only with their orders.
-        expected = {text for text, at in self.put_at.items() if at > feed.erased_at}
-        expected |= {text for text in self.ordered_at if ORDERS_PREFIX + text in feed.state}
-        expected -= self.processed_by.keys()
-        for key, value in feed.string_values.items() if expected else ():
-            if key.startswith(QUEUE.record("")) and (record := Record.parse(str(value))).traceback:
-                expected.discard(str(record.text))
-        return sorted(expected)
-
-
 class Shop:
-    """One program's orders, whose jobs go into *queue*."""
+    """One program's use of *queue*, which has *task*. The task takes a text as its argument."""
 
-    def __init__(
-        self, store: SimulatedStore, queue: Any, checker: RecipeChecker, history: ItemHistory
-    ) -> None:
+    def __init__(self, store: SimulatedStore, queue: Any, task: Any, items: QueueChecker) -> None:
         self._store = store
+        self._program = store.program
+        self._rng = store.program.rng
         self._queue = queue
         queue.store = store  # In a real program, the queue and the dict have the same store anyway.
-        self._checker = checker
-        self._history = history
+        queue._cancellation_commands = self._note_cancellation  # noqa: SLF001
+        self._task = task
+        self._checker = items.checker
+        self._items = items
         self._orders = ReplicatedDict(store, ORDERS_PREFIX, type=int)
+        self._cancelling: set[int] = set()
+        """The item that the current ``cancel`` has tried to remove, if any."""
 
     async def order(self) -> None:
         """Place an order at the next full second, when other programs do so too."""
-        program = self._store.program
-        await program.sleep(1 - self._checker.now % 1)
-        text = program.new_id()
-        called_at = self._history.ordered_at[text] = self._checker.now
-        is_sold_out = program.rng.random() < 1 / 4
-        try:
-            await self._store.atomic(self._place)(text, is_sold_out=is_sold_out)
-        except (SoldOutError, ClientError):
-            return
-        self._history.put_at[text] = called_at
+        await self._program.sleep(1 - self._checker.now % 1)
+        texts = [self._new_text(PutOptions())]
+        if self._rng.random() < 1 / 3:
+            texts.append(self._new_text(self._random_options(self._rng.choice(UNIQUE_TEXTS))))
+        called_at = self._items.ordered_at[texts[0]] = self._checker.now
+        is_sold_out = self._rng.random() < 1 / 4
+        with suppress(SoldOutError, ClientError):
+            numbers = await self._store.atomic(self._place)(texts, is_sold_out=is_sold_out)
+            self._record_puts(texts, numbers, called_at)
 
-    def _place(self, text: str, *, is_sold_out: bool) -> None:
-        self._queue.put(text)
-        self._orders[text] = self._orders[COUNT_NAME] = self._orders.get(COUNT_NAME, 0) + 1
+    async def put_and_cancel(self) -> None:
+        """Put an item, or a burst for the task. Often cancel one, just as a worker may claim it."""
+        rng = self._rng
+        called_at = self._checker.now
+        is_burst = rng.random() < 1 / 5
+        options = self._random_options(None if is_burst else rng.choice((None, *UNIQUE_TEXTS)))
+        texts = [self._new_text(options) for _ in range(BURST_ITEMS if is_burst else 1)]
+        with suppress(MultipaxosError):
+            if is_burst:
+                numbers = await self._task.using(**asdict(options)).put_many(zip(texts))
+            else:
+                numbers = [await self._put(texts[0])]
+            self._record_puts(texts, numbers, called_at)
+            if is_burst or rng.random() < 1 / 3:
+                delay_seconds = to_seconds("the delay", options.delay_seconds)
+                await self._program.sleep(rng.choice((0, delay_seconds)) + rng.random() / 8)
+                await self._cancel(rng.choice(numbers), rng.choice((None, options.unique)))
+        await self._program.sleep(rng.uniform(0, 3))
+
+    def _random_options(self, unique: str | None) -> PutOptions:
+        delay_seconds = self._rng.choice(DELAYS_SECONDS)
+        priority = self._rng.choice(PRIORITIES)
+        return PutOptions(delay_seconds=delay_seconds, priority=priority, unique=unique)
+
+    def _new_text(self, options: PutOptions) -> str:
+        text = self._program.new_id()
+        self._items.options[text] = options
+        return text
+
+    def _put(self, text: str) -> Any:
+        options = self._items.options[text]
+        if options.unique == TASK_UNIQUE_TEXT:
+            return self._task.using(**asdict(options)).put(text)
+        return self._queue.put(text, **asdict(options))
+
+    def _record_puts(self, texts: list[str], numbers: list[int], called_at: float) -> None:
+        for text, number in zip(texts, numbers, strict=True):
+            self._items.record_put(text, number, called_at)
+
+    def _place(self, texts: list[str], *, is_sold_out: bool) -> list[int]:
+        numbers = [*map(self._put, texts)]
+        self._orders[texts[0]] = self._orders[COUNT_NAME] = self._orders.get(COUNT_NAME, 0) + 1
         if is_sold_out:
             raise SoldOutError
+        return numbers
+
+    async def _cancel(self, number: int, unique: str | None) -> None:
+        """Cancel the newest item with *unique*, or else *number*. An error leaves it in doubt."""
+        called_at = self._checker.now
+        self._cancelling = set()
+        if not await self._queue.cancel(None if unique else number, unique=unique):
+            self._items.cancel_counts.subtract(self._cancelling)
+            return
+        if unique:
+            (number,) = self._cancelling
+        self._items.record_cancel(number, unique, called_at)
+
+    def _note_cancellation(self, number: int) -> Sequence[Command]:
+        """Learn which item a ``cancel`` is about to remove, because its result does not say."""
+        self._items.cancel_counts.update({number} - self._cancelling)
+        self._cancelling.add(number)
+        return ()

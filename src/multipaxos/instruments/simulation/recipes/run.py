@@ -35,11 +35,16 @@ from multipaxos.instruments.simulation.recipes.checker import (
     EVERY_PERIOD,
     LEASE_DRIFT_FACTOR,
     NO_LEFTOVERS,
+    UNIQUE_ITEMS,
     RecipeChecker,
 )
 from multipaxos.instruments.simulation.recipes.injected_bugs import RecipeBug
-from multipaxos.instruments.simulation.recipes.orders import ORDERS_PREFIX, QUEUE
 from multipaxos.instruments.simulation.recipes.programs import ClientProgram
+from multipaxos.instruments.simulation.recipes.queue_checker import (
+    ORDERS_PREFIX,
+    QUEUE,
+    QueueChecker,
+)
 from multipaxos.instruments.simulation.recipes.transfers import BANK_PREFIX
 from multipaxos.instruments.simulation.recipes.workloads import (
     CONFIG_PREFIX,
@@ -53,6 +58,7 @@ from multipaxos.machines.keyspace.quota import MIB, size_of
 from multipaxos.recipes.execution.calls import log
 from multipaxos.recipes.leasing.lock_record import parse_holder
 from multipaxos.recipes.locking.once_per_period import PERIOD_KEY_INFIX, STARTED_MARKER
+from multipaxos.recipes.queueing.lookout import SEAT_TTL_MS
 
 FAULT_PHASE_SECONDS = 25.0
 FAULT_FREE_SECONDS = 12.0
@@ -115,7 +121,10 @@ class RecipeRun(RandomRun):
         self.workload_names = sampled_names if bug is None else [bug.workload]
         self.checker = RecipeChecker(self._feed)
         faulty_class = bug.faulty_class if bug else None
-        self.shared = SharedRunState(checker=self.checker, faulty_class=faulty_class)
+        self._items = QueueChecker(self.checker)
+        self.shared = SharedRunState(
+            checker=self.checker, items=self._items, faulty_class=faulty_class
+        )
         self.shared.may_be_full = bug is None and rng.random() < 1 / 3
         self.programs: list[ClientProgram] = []
         """The programs that are alive."""
@@ -172,9 +181,12 @@ class RecipeRun(RandomRun):
         if self.shared.may_be_full:
             self._fill_store()
         cluster.run_for(max(TIMEOUTS_SECONDS))
-        if not self._drain(self._unprocessed_items):
-            items = self._unprocessed_items()
+        if not self._drain(self._items.unprocessed):
+            items = self._items.unprocessed()
             self.checker.fail(CORRECT_DATA, f"nobody has worked on the items {items}")
+        if not self._drain(self._items.missed_changes):
+            items = self._items.missed_changes()
+            self.checker.fail(UNIQUE_ITEMS, f"the items {items} have absorbed a put too late")
         if not self._drain(self._skipped_periods):
             periods = self._skipped_periods()
             self.checker.fail(EVERY_PERIOD, f"nobody has run or explained {periods}")
@@ -214,10 +226,8 @@ class RecipeRun(RandomRun):
 
     def _check_periodically(self) -> None:
         self.checker.check_now()
+        self._items.check_now()
         self.cluster.time.call_later(CHECK_INTERVAL_SECONDS, self._check_periodically)
-
-    def _unprocessed_items(self) -> list[str]:
-        return self.shared.items.unprocessed(self.checker)
 
     def _record_warning(self, record: LogRecord) -> bool:
         self.shared.warned_periods.add(getattr(record, "period", ""))
@@ -264,20 +274,20 @@ class RecipeRun(RandomRun):
         )
         self.close()
         cluster.run_for(LEASE_DRIFT_FACTOR * max(LEASES_SECONDS) + 2)
+        if any(seat in feed.state for seat in QUEUE.seats):  # These outlast the leases.
+            cluster.run_for(int(SEAT_TTL_MS) / 1000)
         # Keys with these prefixes may remain. Most of them contain data. The others record the
         # periods in which `run_once` ran its job, and take minutes to expire.
         allowed_prefixes = (
             "count",
             BANK_PREFIX,
             ORDERS_PREFIX,
-            QUEUE.failed,
-            QUEUE.record(""),
             FILLER_KEY,
             CONFIG_PREFIX,
             RACING_CONFIG_PREFIX,
             f"once{PERIOD_KEY_INFIX}",
         )
-        keys = feed.string_values
+        keys = feed.string_values.keys() - self._items.keys_of_failed_items()
         leftovers = sorted(key for key in keys if not key.startswith(allowed_prefixes))
         if leftovers:
             self.checker.fail(NO_LEFTOVERS, f"the programs have left the keys {leftovers}")

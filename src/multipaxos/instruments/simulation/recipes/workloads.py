@@ -23,8 +23,9 @@ from multipaxos.instruments.simulation.recipes.checker import (
     Contender,
     RecipeChecker,
 )
-from multipaxos.instruments.simulation.recipes.orders import QUEUE, ItemHistory, Shop
+from multipaxos.instruments.simulation.recipes.orders import Shop
 from multipaxos.instruments.simulation.recipes.programs import ClientProgram
+from multipaxos.instruments.simulation.recipes.queue_checker import QUEUE, QueueChecker
 from multipaxos.instruments.simulation.recipes.transfers import (
     Bank,
     SimulatedRunner,
@@ -40,8 +41,10 @@ from multipaxos.recipes import (
     AsyncReadLock,
     AsyncSemaphore,
     AsyncSession,
+    GiveUp,
     Item,
     LockLostError,
+    Retry,
 )
 from multipaxos.recipes.base.ownership import AcquirableRecipe
 from multipaxos.recipes.execution.calls import is_outage, is_refusal
@@ -66,6 +69,8 @@ PERMITS = 2
 ROW_LOCK_COUNT = 5
 ROW_LOCK_SECONDS_MAX = 8.0
 """The longest time for which a program of the workload named "hoard" holds a contended lock."""
+LONG_JOB_SECONDS = 1.5
+"""Longer than an item that was claimed ahead may wait. Most jobs of the task take no time."""
 CONFIG_PREFIX = "config/"
 RACING_CONFIG_PREFIX = "viewed/"
 CACHE_LOAD_SECONDS = 0.025
@@ -81,6 +86,7 @@ class SharedRunState:
     """What all programs of a run share."""
 
     checker: RecipeChecker
+    items: QueueChecker
     faulty_class: type | None
     """The deliberately wrong class that replaces a recipe, if any."""
     starts_new_work: bool = True
@@ -101,7 +107,6 @@ class SharedRunState:
     """The keys of the ``run_once`` periods about which the client library logged a warning."""
     increment_times: list[float] = field(default_factory=list)
     """The virtual times at which the counter's acknowledged additions were requested."""
-    items: ItemHistory = field(default_factory=ItemHistory)
     config_caches: list[tuple[ClientProgram, str, AsyncConfiguration]] = field(default_factory=list)
     """The open configuration caches, each with its program and its key prefix."""
     transfers: TransferOutcomes = field(default_factory=TransferOutcomes)
@@ -258,20 +263,27 @@ class Workload:
         """Return tasks that put items and place orders. Also start a worker, which never stops."""
         options = {"key": QUEUE.key, "attempts": 3, "retry_seconds": 0.5}
         queue = self._make_recipe(AsyncQueue, **options)
+        shops_queue = self._make_recipe(AsyncQueue, **options)
+        self._shared.items.programs[self._program.name] = self._program
+
+        async def task(item: Item, text: str) -> None:  # noqa: ARG001 - it makes the item distinct
+            await self._run_job(queue, item, LONG_JOB_SECONDS if self._rng.random() < 1 / 8 else 0)
+
+        async def job(item: Item) -> None:
+            await self._run_job(queue, item, self._work_seconds() / 4)
 
         async def work_for_ever() -> None:
             while True:
                 await self._process_item(queue)
 
-        if self._rng.random() < 1 / 2:
+        if self._rng.random() < 1 / 3:
             self._program.start(work_for_ever)
         else:
-            queue.start(partial(self._run_job, queue), concurrency=self._rng.randint(1, 4))
+            queue.task(task, takes_item=True)
+            queue.start(job, concurrency=self._rng.randint(1, 4))
         store = SimulatedStore(self._program, SimulatedRunner)
-        shop = Shop(
-            store, self._make_recipe(AsyncQueue, **options), self._checker, self._shared.items
-        )
-        return [partial(self._put, queue), shop.order]
+        shop = Shop(store, shops_queue, shops_queue.task(task, takes_item=True), self._shared.items)
+        return [shop.put_and_cancel, shop.order]
 
     def counter(self) -> list["Iteration"]:
         """Return a task that increments a shared counter and reads it back."""
@@ -441,14 +453,6 @@ class Workload:
 
     # -- queues, counters and settings -------------------------------------------------------------
 
-    async def _put(self, queue: AsyncQueue) -> None:
-        text = self._program.new_id()
-        called_at = self._checker.now
-        with suppress(MultipaxosError):
-            await queue.put(text, delay_seconds=self._rng.choice((0, 0, 1.5)))
-            self._shared.items.put_at[text] = called_at
-        await self._program.sleep(self._rng.uniform(0, 3))
-
     async def _process_item(self, queue: AsyncQueue) -> None:
         timeout_seconds = self._rng.choice(TIMEOUTS_SECONDS[2:])
         called_at = self._checker.now
@@ -459,34 +463,35 @@ class Workload:
         self._checker.check_return_time(self._program, called_at, timeout_seconds)
         if item is None:
             return
-        await self._work_on(queue, item, claimed_at=called_at)
+        await self._work_on(queue, item, self._work_seconds() / 4, claimed_at=called_at)
         if self._rng.random() < 1 / 8:
             await queue.give_back(item)
             return
-        self._shared.items.processed_by[item.text] = self._program
+        self._shared.items.processed_by[item.number] = self._program
         with suppress(MultipaxosError):
             await queue.done(item)
 
-    async def _run_job(self, queue: AsyncQueue, item: Item) -> None:
-        if not queue.leases.is_held(item.hold):
-            raise ValueError("the program was paused before this job could begin")
+    async def _run_job(self, queue: AsyncQueue, item: Item, seconds: float) -> None:
         # The claim was requested at most one lease ago, or it would not be held.
         claimed_at = self._checker.now - LEASE_DRIFT_FACTOR * self._lease_seconds
         try:
-            await self._work_on(queue, item, claimed_at=claimed_at)
+            await self._work_on(queue, item, seconds, claimed_at=claimed_at)
         except InvariantViolation as violation:  # The worker would take it for the job's own error.
             self._program.start(partial(_raise, violation))
         if self._rng.random() < 1 / 4:
-            raise ValueError("this attempt fails")
-        self._shared.items.processed_by[item.text] = self._program
+            retry = Retry(self._rng.choice((0, 0.5)), uses_attempt=self._rng.random() < 1 / 4)
+            raise self._rng.choice([ValueError("this attempt fails"), retry] * 3 + [GiveUp()])
+        self._shared.items.processed_by[item.number] = self._program
 
-    async def _work_on(self, queue: AsyncQueue, item: Item, *, claimed_at: float) -> None:
-        self._shared.items.check_start(self._checker, item)
-        with self._contend_for(f"item {item.text}") as contender:
+    async def _work_on(
+        self, queue: AsyncQueue, item: Item, seconds: float, *, claimed_at: float
+    ) -> None:
+        self._shared.items.check_start(item, claimed_at)
+        with self._contend_for(f"item {item.number}") as contender:
             contender.waiting_since = contender.renewed_at = claimed_at
             contender.highest_earlier_token = 0
             with self._relying_on(contender, queue, lease=item.hold, token=item.token):
-                await self._program.sleep(self._work_seconds() / 4)
+                await self._program.sleep(seconds)
 
     async def _increment_and_check(self, counter: AsyncCounter) -> None:
         increment_times = self._shared.increment_times
