@@ -20,7 +20,8 @@ FIRST_SEEDS = {
     "forgotten-anchor": 3,
     "poll-without-renewal": 2,
     "read-covers-its-link": 23,
-    "delay-loses-priority": 1,
+    "cancels-claimed-item": 3,
+    "keeps-claims-ahead": 5,
 }
 """The first seed to try for each bug, by the bug's name; otherwise 0. This only saves time."""
 RUNS_MAX = 100

@@ -165,12 +165,14 @@ class QueueChecker:
             lease_key = QUEUE.lease(item.key.removeprefix(QUEUE.claimed("")))
             holder = parse_holder(self._feed.read(state, "GET", lease_key))
             self._unstarted[item.key, number] = now, self.programs.get(holder)
-        for other_number, other in before.items():
+        for other_number in sorted(before.keys() & self._items.keys()):
+            old_key, other = before[other_number].key, self._items[other_number]
             # A delayed item that is due counts too, unless a fault may have held up the claim.
             due_at = max(due_ms_of(other.score) / 1000, self.checker.fault_free_from)
             is_due = other.key == QUEUE.delayed and now > due_at + TOLERATED_DELAY_SECONDS
-            is_left = other_number in self._items and self._items[other_number].key == other.key
-            is_waiting = is_left and (other.key == QUEUE.waiting or is_due)
+            # So does an item that goes back with this very write, without having started.
+            was_waiting = old_key == other.key or (old_key, other_number) in self._unstarted
+            is_waiting = was_waiting and (other.key == QUEUE.waiting or is_due)
             if is_waiting and self._rank(other) < self._rank(item):
                 self.checker.fail(PRIORITY_ORDER, f"item {number} has overtaken {other_number}")
 

@@ -69,8 +69,12 @@ PERMITS = 2
 ROW_LOCK_COUNT = 5
 ROW_LOCK_SECONDS_MAX = 8.0
 """The longest time for which a program of the workload named "hoard" holds a contended lock."""
-LONG_JOB_SECONDS = 1.5
-"""Longer than an item that was claimed ahead may wait. Most jobs of the task take no time."""
+TASK_SECONDS = (0,) * 6 + (0.11, 1.5)
+"""
+The choices for the length of a job of the queue's task. Most are short, so workers claim ahead.
+
+One ends just as the items that were claimed ahead go back, and one lasts longer than they may wait.
+"""
 CONFIG_PREFIX = "config/"
 RACING_CONFIG_PREFIX = "viewed/"
 CACHE_LOAD_SECONDS = 0.025
@@ -267,7 +271,7 @@ class Workload:
         self._shared.items.programs[self._program.name] = self._program
 
         async def task(item: Item, text: str) -> None:  # noqa: ARG001 - it makes the item distinct
-            await self._run_job(queue, item, LONG_JOB_SECONDS if self._rng.random() < 1 / 8 else 0)
+            await self._run_job(queue, item, self._rng.choice(TASK_SECONDS))
 
         async def job(item: Item) -> None:
             await self._run_job(queue, item, self._work_seconds() / 4)
