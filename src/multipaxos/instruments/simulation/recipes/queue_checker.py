@@ -81,6 +81,8 @@ class QueueChecker:
         self._numbers: dict[str, int] = {}
         """The number of each text that was ever stored."""
         self._ever_claimed: set[int] = set()
+        self._starts: set[tuple[str, int]] = set()
+        """Each started item with its claim's key. After a restore, the claim may be seen again."""
         self._unstarted: dict[tuple[str, int], tuple[float, ClientProgram | None]] = {}
         """The time and the holder of a claim, by its key and each item that it has not started."""
         self._items: dict[int, StoredItem] = {}
@@ -107,7 +109,9 @@ class QueueChecker:
         feed = self._feed
         number = item.number
         self._started_at[number] = checker.now
-        self._unstarted.pop((QUEUE.claimed(QUEUE.claim_of_lease(item.hold.key)), number), None)
+        start = QUEUE.claimed(QUEUE.claim_of_lease(item.hold.key)), number
+        self._starts.add(start)
+        self._unstarted.pop(start, None)
         is_order = self.ordered_at.get(item.text, feed.erased_at) > feed.erased_at
         if is_order and ORDERS_PREFIX + item.text not in feed.state:
             checker.fail(ATOMICITY, f"the order {item.text} has a job, but was never committed")
@@ -161,7 +165,8 @@ class QueueChecker:
     ) -> None:
         now = self.checker.now
         self._ever_claimed.add(number)
-        if item.record.deaths < SUSPECT_DEATHS:  # A suspect waits until it can run alone.
+        # A suspect waits until it can run alone.
+        if item.record.deaths < SUSPECT_DEATHS and (item.key, number) not in self._starts:
             lease_key = QUEUE.lease(item.key.removeprefix(QUEUE.claimed("")))
             holder = parse_holder(self._feed.read(state, "GET", lease_key))
             self._unstarted[item.key, number] = now, self.programs.get(holder)
