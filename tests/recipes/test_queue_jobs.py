@@ -300,10 +300,10 @@ async def return_request(_item):
 
 
 async def raise_in_group(_item):
-    raise ExceptionGroup("a TaskGroup", [GiveUp()])
+    raise ExceptionGroup("a TaskGroup", [GiveUp(), GiveUp()])
 
 
-@pytest.mark.parametrize("job", [return_request, lambda _: GiveUp(), raise_in_group])
+@pytest.mark.parametrize("job", [return_request, lambda _: GiveUp, raise_in_group])
 def test_a_request_also_counts_if_it_is_returned_or_in_a_group(simulation, producer, job):
     (number,) = put(simulation, producer, "a")
 

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
-from typing import TypedDict, Unpack
+from typing import NotRequired, TypedDict, Unpack
 from unittest.mock import Mock
 
 import pytest
@@ -139,12 +139,25 @@ def test_an_argument_that_the_worker_does_not_know_uses_up_no_attempt(simulation
     assert (found.attempts, found.error.endswith("has no parameter 'gift' here")) == (0, True)
 
 
-class Scope(TypedDict, total=False):
+class Scope(TypedDict):
     since: datetime
+    limit: "NotRequired[int]"
 
 
 def count(prefix: str, hook: Hook, **scope: Unpack[Scope]) -> "Missing":  # noqa: F821
     COUNTED.append((prefix, hook, scope))
+
+
+def test_a_typed_keyword_that_the_worker_does_not_know_uses_up_no_attempt(simulation, jobs):
+    newer = jobs.task(lambda prefix, hook, since, new: (prefix, hook, since, new), name="count")
+    number = put_call(simulation, jobs, newer, "a", {"url": "b"}, NOW.isoformat(), 1)
+    older = new_queue(simulation)
+    older.task(count)
+
+    older.start()
+    simulation.wait(0.5)
+
+    assert "has no parameter 'new' here" in status(simulation, jobs, number).error
 
 
 def test_a_partial_with_typed_keywords_and_an_undefined_result(simulation, jobs):
@@ -204,12 +217,13 @@ def undefined(hook: "Missing"): ...  # noqa: F821
         (lambda jobs: [jobs.task(lambda: None) for _ in "ab"], ValueError, "pass another name="),
         (lambda jobs: jobs.task(generator), TypeError, "cannot be the generator"),
         (lambda jobs: jobs.task("name"), TypeError, "a task must be a function"),
-        (lambda jobs: jobs.task(partial(print)), TypeError, "a task's name must be a string"),
+        (lambda jobs: jobs.task(partial(print)), TypeError, "a task's name= must be a string"),
         (lambda jobs: jobs.task(print, retries=1), TypeError, "has no option 'retries'"),
         (lambda jobs: jobs.task(print, attempts=0), ValueError, "attempts must be"),
         (lambda jobs: jobs.task(wants_item).put(1), TypeError, "pass takes_item=True"),
         (lambda jobs: jobs.task(undefined).put(1), TypeError, "'Missing' is not defined"),
         (lambda jobs: jobs.task(count).put("a", Hook("b"), priority=1), TypeError, r"using\(prio"),
+        (lambda jobs: jobs.task(count).put("a", Hook("b")), TypeError, "missing .* 'since'"),
         (lambda jobs: jobs.put(jobs.task(count)), TypeError, r"as in count.put\("),
         (lambda jobs: jobs.task(print, retry_seconds=-1), ValueError, "retry_seconds must be"),
         (lambda jobs: jobs.task(print).using(unique=""), ValueError, "1 to 1000 characters"),

@@ -8,7 +8,7 @@ from dataclasses import fields
 from functools import cached_property, partial
 from inspect import BoundArguments, Parameter, Signature, signature, unwrap
 from types import SimpleNamespace
-from typing import Any, Unpack, get_args, get_origin, get_type_hints
+from typing import Any, NotRequired, Required, Unpack, get_args, get_origin, get_type_hints
 
 import msgspec
 import typing_extensions
@@ -43,13 +43,15 @@ class ArgumentCodec:
 
     def encode(self, arguments: Sequence[object], keywords: Mapping[str, object]) -> str:
         """Return the JSON of a call. Raises TypeError or ValueError."""
-        self._check_no_option(keywords)
+        for name in OPTION_NAMES.intersection(keywords).difference(self._signature.parameters):
+            raise TypeError(f"{name} is an option: call {self._name}.using({name}=...).put(...)")
+        codecs = self._codecs
         try:
             values = self._signature.bind(*arguments, **keywords).arguments
         except TypeError as error:
             raise TypeError(f"the task {self._name!r} cannot be called so: {error}") from None
         members = (
-            f"{json.dumps(name, ensure_ascii=False)}:{self._encode_one(name, value)}"
+            f"{json.dumps(name, ensure_ascii=False)}:{self._encode_one(codecs[name], name, value)}"
             for name, value in values.items()
         )
         return "{" + ",".join(members) + "}"
@@ -63,55 +65,52 @@ class ArgumentCodec:
             values[name] = self._codecs[name].decode_and_track(name, bytes(raw).decode())
         return BoundArguments(self._signature, values)
 
-    def _encode_one(self, name: str, value: object) -> str:
-        codec = self._codecs[name]
+    def _encode_one(self, codec: TypedCodec, name: str, value: object) -> str:
         with self._naming_in_errors(name):
             return codec.encode(name, value)
 
-    def _check_no_option(self, keywords: Mapping[str, object]) -> None:
-        for name in OPTION_NAMES.intersection(keywords).difference(self._signature.parameters):
-            raise TypeError(f"{name} is an option: call {self._name}.using({name}=...).put(...)")
-
     @cached_property
     def _signature(self) -> Signature:
-        parameters = [*signature(self._function, **_LAZY_ANNOTATIONS).parameters.values()]
-        return Signature(parameters[1:] if self._takes_item else parameters)
-
-    @cached_property
-    def _codecs(self) -> dict[str, TypedCodec]:
-        hints = self._read_hints()
-        codecs = {}
-        for name, parameter in self._signature.parameters.items():
-            hint: Any = hints.get(name, Any)
-            if hint is Item:
-                raise TypeError(f"to give the task {self._name!r} its item, pass takes_item=True")
-            if get_origin(hint) in (Unpack, typing_extensions.Unpack):
-                (hint,) = get_args(hint)
-            elif parameter.kind is Parameter.VAR_POSITIONAL:
-                hint = tuple[hint, ...]
-            elif parameter.kind is Parameter.VAR_KEYWORD:
-                hint = dict[str, hint]
-            with self._naming_in_errors(name):
-                codecs[name] = TypedCodec(hint)
-        return codecs
-
-    def _read_hints(self) -> dict[str, Any]:
-        """Evaluate the parameters' annotations. That of the result need not be defined."""
-        annotations = {
-            name: parameter.annotation
-            for name, parameter in self._signature.parameters.items()
-            if parameter.annotation is not Parameter.empty
-        }
-        function = self._function.func if isinstance(self._function, partial) else self._function
-        names = getattr(unwrap(function), "__globals__", {})
+        """The parameters that ``put`` fills, with their annotations evaluated."""
+        declared = [*signature(self._function, **_LAZY_ANNOTATIONS).parameters.values()]
+        parameters: list[Parameter] = []
         try:
-            holder = SimpleNamespace(__annotations__=annotations)
-            return get_type_hints(holder, names, include_extras=True)
+            for parameter in declared[1:] if self._takes_item else declared:
+                hint = self._evaluate(parameter.annotation)
+                is_unpacked = get_origin(hint) in (Unpack, typing_extensions.Unpack)
+                if is_unpacked and parameter.kind is Parameter.VAR_KEYWORD:
+                    parameters += _keys_as_parameters(*get_args(hint))
+                else:
+                    parameters.append(parameter.replace(annotation=hint))
         except NameError as error:
             raise TypeError(
                 f"the annotations of the task {self._name!r} cannot be read: {error}. Define or "
                 "import it at the top level of the task's module"
             ) from None
+        return Signature(parameters)
+
+    def _evaluate(self, annotation: object) -> Any:
+        """Evaluate one annotation, so that the one of the function's result need not be defined."""
+        function = self._function.func if isinstance(self._function, partial) else self._function
+        names = getattr(unwrap(function), "__globals__", {})
+        holder = SimpleNamespace(__annotations__={"hint": annotation})
+        hint = get_type_hints(holder, names, include_extras=True)["hint"]
+        return Any if hint is Parameter.empty else hint
+
+    @cached_property
+    def _codecs(self) -> dict[str, TypedCodec]:
+        codecs = {}
+        for name, parameter in self._signature.parameters.items():
+            hint: Any = parameter.annotation
+            if parameter.kind is Parameter.VAR_POSITIONAL:
+                hint = tuple[hint, ...]
+            elif parameter.kind is Parameter.VAR_KEYWORD:
+                hint = dict[str, hint]
+            if hint is Item:
+                raise TypeError(f"to give the task {self._name!r} its item, pass takes_item=True")
+            with self._naming_in_errors(name):
+                codecs[name] = TypedCodec(hint)
+        return codecs
 
     @contextmanager
     def _naming_in_errors(self, name: str) -> Iterator[None]:
@@ -120,3 +119,13 @@ class ArgumentCodec:
         except (TypeError, ValueError) as error:
             error.add_note(f"This concerns the argument {name!r} of the task {self._name!r}.")
             raise
+
+
+def _keys_as_parameters(typed_dict: Any) -> Iterator[Parameter]:
+    """Yield the parameters for which ``**keywords: Unpack[typed_dict]`` stands."""
+    for name, declared in get_type_hints(typed_dict, include_extras=True).items():
+        hint, is_required = declared, name in typed_dict.__required_keys__
+        if get_origin(declared) in (Required, NotRequired):
+            (hint,), is_required = get_args(declared), get_origin(declared) is Required
+        default = Parameter.empty if is_required else None
+        yield Parameter(name, Parameter.KEYWORD_ONLY, default=default, annotation=hint)

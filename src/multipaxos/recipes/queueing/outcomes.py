@@ -96,9 +96,7 @@ def judge(error: BaseException, record: Record, limits: Limits, now_ms: int) -> 
         return Outcome(Verdict.PUT_BACK, record)
     if isinstance(error, CannotStartError):
         return postpone(error, record, now_ms)
-    request = _only_leaf(error)
-    if isinstance(request, Retry | GiveUp):
-        error = request
+    error = _request_in_group(error)
     record = record._replace(postponed_since_ms=None)
     if not isinstance(error, Retry) or error.uses_attempt:
         record = record._replace(failures=record.failures + 1)
@@ -110,9 +108,9 @@ def judge(error: BaseException, record: Record, limits: Limits, now_ms: int) -> 
     return _retry(error, record._replace(deaths=0), seconds)
 
 
-def _only_leaf(error: BaseException) -> BaseException:
-    """Return the exception that *error* wraps, if it is a group of one, as from a TaskGroup."""
-    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+def _request_in_group(error: BaseException) -> BaseException:
+    """Return *error*. Of a group with only Retry and GiveUp, as from a TaskGroup, the first."""
+    while isinstance(error, BaseExceptionGroup) and error.split((Retry, GiveUp))[1] is None:
         error = error.exceptions[0]
     return error
 

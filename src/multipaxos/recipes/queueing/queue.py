@@ -168,7 +168,7 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
     ) -> AnyTask:
         check_function(function, role="a task", may_be_async=self.is_async)
         name = getattr(function, "__name__", None) if name is None else name
-        check_name("a task's name", name)
+        check_name("a task's name=", name)
         assert name is not None, "it was checked"
         if (other := self._tasks.get(name)) and not other.is_redefined_by(function):
             raise ValueError(f"{self.description} has a task {name!r} already: pass another name=")

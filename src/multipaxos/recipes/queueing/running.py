@@ -158,6 +158,8 @@ def _raise_if_request(result: object) -> object:
     """Return a job's *result*. A job that returns Retry or GiveUp means to raise it."""
     if isinstance(result, Retry | GiveUp):
         raise result
+    if result is Retry or result is GiveUp:
+        raise result()
     return result
 
 

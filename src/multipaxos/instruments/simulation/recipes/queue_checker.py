@@ -185,7 +185,8 @@ class QueueChecker:
         return -self.options[item.text].priority, due_ms_of(item.score)
 
     def _check_return(self, number: int, claimed: StoredItem, item: StoredItem) -> None:
-        if (item.key, item.score) != (QUEUE.waiting, claimed.score):
+        # The write that returns an item may also claim it again.
+        if item.score != claimed.score or not (item.key == QUEUE.waiting or item.is_claimed):
             self.checker.fail(CLAIMS_AHEAD, f"item {number} has lost its place without a start")
         has_died = item.record.deaths > claimed.record.deaths
         has_failed = item.record.failures > claimed.record.failures
