@@ -123,6 +123,10 @@ class RecipeRunner(ABC):
         """Return the seconds on a clock that other machines roughly share. It may jump."""
         return wall_milliseconds() / 1000
 
+    def time_of_day_ms(self) -> int:
+        """Return :meth:`time_of_day` in whole milliseconds."""
+        return round(1000 * self.time_of_day())
+
     async def servers_time(self) -> float:
         """Return the servers' time of day; the local time if the server runs in this process."""
         clock = self.store._servers_clock  # noqa: SLF001 - not for users

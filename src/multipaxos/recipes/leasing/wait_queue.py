@@ -74,7 +74,7 @@ class ChangeWaiter:
     def __init__(self, call: RecipeCall, *, poll_seconds: float) -> None:
         self._call = call
         self._poll_seconds = poll_seconds
-        self.last_wakeup_link = 0
+        self._last_wakeup_link = 0
         """The link of the last change that ended a wait."""
 
     async def wait(self, blocked: Blocked, deadline: Deadline) -> None:
@@ -82,7 +82,7 @@ class ChangeWaiter:
         if blocked.has_lost_race:
             return
         # A read may precede writes in its own link, so the watch must include that link.
-        link = max(blocked.link, self.last_wakeup_link + 1)
+        link = max(blocked.link, self._last_wakeup_link + 1)
         prefix = common_prefix(blocked.observed_values)
         if len(blocked.observed_values) == 1 and prefix:
             self._call.watch(link, key=prefix)
@@ -91,7 +91,7 @@ class ChangeWaiter:
         poll_deadline = deadline.capped_at(self._poll_seconds)
         while change := await self._call.next_change(poll_deadline):
             if blocked.is_ended_by(change):
-                self.last_wakeup_link = change.link
+                self._last_wakeup_link = change.link
                 return
 
 

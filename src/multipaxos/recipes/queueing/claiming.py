@@ -95,10 +95,6 @@ class Claimer:
         self._waiting_count = 0
         self._next_survey_at = -inf
 
-    def now_ms(self) -> int:
-        """Return the Unix time in milliseconds."""
-        return round(1000 * self._runner.time_of_day())
-
     def _has_news(self, kind: News) -> bool:
         # A request may precede writes in its own link.
         return self._news_links.get(kind, -1) >= self.link
@@ -241,7 +237,7 @@ class Claimer:
         """Claim the first item that is due, if there is any."""
         self.forget()
         while self.needs_survey or self.expects_items:
-            now_ms = self.now_ms()
+            now_ms = self._runner.time_of_day_ms()
             await self.survey(now_ms, call)
             if self.is_behind and not call.deadline.has_passed:
                 continue

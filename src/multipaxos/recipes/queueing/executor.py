@@ -126,7 +126,9 @@ class JobExecutor:
                 error = TimeoutError(f"the job has reached its time limit of {seconds:g} seconds")
                 error.add_note(f"The job was here:\n{run.format_stack()}")
                 self._leave_behind(run)
-                self._end(run, judge(error, run.record, run.job.limits, self._now_ms()))
+                self._end(
+                    run, judge(error, run.record, run.job.limits, self._runner.time_of_day_ms())
+                )
 
     def leave_threads_behind(self) -> list[Run]:
         """Wait no longer for the jobs that run in threads. Return their runs, without endings."""
@@ -199,9 +201,9 @@ class JobExecutor:
                 return fail(WorkerDiedError(problem), record)
             run.job = self._queue.job_for(run.item, record, self._plain_job)
         except CannotStartError as error:
-            return postpone(error.__cause__ or error, record, self._now_ms())
+            return postpone(error.__cause__ or error, record, self._runner.time_of_day_ms())
         except MultipaxosError as error:  # The long text could not be read.
-            return postpone(error, record, self._now_ms())
+            return postpone(error, record, self._runner.time_of_day_ms())
         return None
 
     async def _call_job(self, run: Run) -> Outcome:
@@ -219,15 +221,17 @@ class JobExecutor:
                 leave_event=leave_event,
             )
         except self._worker.job_errors as error:
-            return judge(_without_own_frames(error), run.record, run.job.limits, self._now_ms())
+            return judge(
+                _without_own_frames(error),
+                run.record,
+                run.job.limits,
+                self._runner.time_of_day_ms(),
+            )
         return Outcome(Verdict.DONE, run.record)
 
     def _end(self, run: Run, outcome: Outcome) -> None:
-        self._on_ending(run.ending(outcome, self._queue, self._now_ms()))
+        self._on_ending(run.ending(outcome, self._queue, self._runner.time_of_day_ms()))
         self.running.pop(run, None)
-
-    def _now_ms(self) -> int:
-        return round(1000 * self._runner.time_of_day())
 
 
 def _without_own_frames(error: BaseException) -> BaseException:

@@ -172,7 +172,7 @@ class QueueInspector:
 
     def _retry_commands(self, items: dict[str, Record]) -> list[Command]:
         layout = self._layout
-        now_ms = int(1000 * self._runner.time_of_day())
+        now_ms = self._runner.time_of_day_ms()
         kept = [
             (
                 number,

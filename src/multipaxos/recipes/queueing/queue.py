@@ -312,9 +312,6 @@ class BaseQueue(WorkerRecipe[QueueWorker], Generic[N_co, M_co]):
     def _cancellation_commands(self, number: int) -> Sequence[Command]:  # noqa: ARG002 - for subclasses
         return ()
 
-    def _now_ms(self) -> int:
-        return round(1000 * float(self.runner.time_of_day()))
-
     # -- running jobs ------------------------------------------------------------------------------
 
     def start(self, job: Callable[[Item], object] | None = None, concurrency: int = 1) -> None:
@@ -435,12 +432,12 @@ class AsyncQueue(BaseQueue[_NumberOrCoroutine, _NumbersOrCoroutine]):
         with self._new_call() as call:
             if (found := await self._find_number(number, unique, task, call)) is None:
                 return None
-            return await lookup.read_status(self.layout, found, self._now_ms(), call)
+            return await lookup.read_status(self.layout, found, self.runner.time_of_day_ms(), call)
 
     async def length(self) -> int:
         """Return the number of items that wait, are delayed or are being worked on."""
         with self._new_call() as call:
-            old = await OldItems(self.layout, self.runner, call).count(self._now_ms())
+            old = await OldItems(self.layout, self.runner, call).count(self.runner.time_of_day_ms())
             count = await lookup.count_unfinished(self.layout, call)
             return old.waiting + old.delayed + old.running + count
 

@@ -157,7 +157,7 @@ class QueueWorker(Worker):
 
     async def _look_and_claim(self, count: int, call: RecipeCall) -> None:
         claimer = self._claimer
-        now_ms = claimer.now_ms()
+        now_ms = self.runner.time_of_day_ms()
         seats = None
         if claimer.needs_survey:
             await self._record(call)  # First, because a full store may refuse the survey's writes.
